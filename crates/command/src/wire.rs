@@ -26,7 +26,8 @@ pub use follow::{FollowGroup, FollowHead, FollowPosition, FollowState, REPLICATI
 use meridian_topology::Format;
 pub use once::{Once, fingerprint};
 pub use program::{
-    CopyAllowance, KeySelection, ProgramResult, ProgramWrites, RunHead, ScanRange, prefix_pattern,
+    CopyAllowance, KeySelection, ProgramResult, ProgramWrites, RunHead, ScanRange, memory_error,
+    prefix_pattern,
 };
 pub use receivers::{ChannelCounts, ReceiverCounts, SubscriptionKind};
 pub use replies::Replies;

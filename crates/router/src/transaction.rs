@@ -11,6 +11,7 @@ mod inputs;
 mod pipeline;
 mod pop;
 mod program;
+mod refusal;
 mod resolver;
 mod stops;
 mod streams;

@@ -9,6 +9,7 @@ use super::{
     Replies, TransactionId,
     transaction::{put, take, take_all, take_shard},
 };
+use crate::ReplyError;
 
 /// The summands of the number that encodes the scope of a [`KeySelection`].
 const COVERS_ALL: u64 = 1;
@@ -36,8 +37,9 @@ pub struct KeySelection {
     pub copied: BTreeSet<Vec<u8>>,
     /// The records of the commands that the last run has called on each remote key.
     pub calls: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// The idempotency key of a command that splits by key. Each shard may have executed its share under it.
-    pub idempotency_key: Option<Vec<u8>>,
+    /// The idempotency keys whose records other shards than the home may have: that of a command that splits by key, or
+    /// from format 8 on those of a batch.
+    pub idempotency_keys: BTreeSet<Vec<u8>>,
 }
 
 /// The keys that each shard looks at for the `SCAN` calls of a script.
@@ -100,6 +102,15 @@ pub struct ProgramResult {
     pub writes: Vec<ProgramWrites>,
 }
 
+/// The error with which a shard of this [fill](super::PreparePoint::fill) refuses the commands that need memory.
+pub fn memory_error(fill: u64) -> Option<ReplyError> {
+    match fill {
+        0 => None,
+        1 => Some(ReplyError::OUT_OF_MEMORY),
+        _ => Some(ReplyError::OUT_OF_MEMORY.of_quota()),
+    }
+}
+
 /// The glob pattern for the keys that begin with `prefix`.
 pub fn prefix_pattern(prefix: &[u8]) -> Vec<u8> {
     prefix.iter().flat_map(|byte| [b'\\', *byte]).chain(*b"*").collect()
@@ -127,8 +138,7 @@ impl KeySelection {
     /// Encodes the selection.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        let counts =
-            [self.patterns.len(), self.copied.len(), self.calls.len(), self.idempotency_key.iter().len()];
+        let counts = [self.patterns.len(), self.copied.len(), self.calls.len(), self.idempotency_keys.len()];
         // Format 6 knows no scans, and takes any other number than 0 for `covers_all`.
         let scope = if self.covers_all { COVERS_ALL } else { u64::from(self.is_whole) * LOCKS_ALL };
         put(&mut out, counts.map(|count| count as u64));
@@ -141,7 +151,7 @@ impl KeySelection {
             .chain(&self.patterns)
             .chain(&self.copied)
             .chain(calls)
-            .chain(&self.idempotency_key)
+            .chain(&self.idempotency_keys)
             .chain(&self.keys);
         texts.for_each(|text| Replies::put(&mut out, text));
         out
@@ -150,7 +160,7 @@ impl KeySelection {
     /// Decodes the output of [`KeySelection::encode`].
     pub fn decode(mut rest: &[u8]) -> Option<KeySelection> {
         let mut count = || usize::try_from(take(&mut rest)?).ok();
-        let [patterns, copied, calls, has_key] = [count()?, count()?, count()?, count()?];
+        let [patterns, copied, calls, idempotency_keys] = [count()?, count()?, count()?, count()?];
         let scope = take(&mut rest)?;
         let ranges: Vec<ScanRange> = (0..scope / ONE_SCAN)
             .map(|_| Some(ScanRange { cursor: take(&mut rest)?, count: take(&mut rest)? }))
@@ -164,7 +174,7 @@ impl KeySelection {
             patterns: texts.by_ref().take(patterns).collect(),
             copied: texts.by_ref().take(copied).collect(),
             calls: (0..calls).map(|_| texts.next().zip(texts.next())).collect::<Option<_>>()?,
-            idempotency_key: texts.by_ref().take(has_key).last(),
+            idempotency_keys: texts.by_ref().take(idempotency_keys).collect(),
             keys: texts.collect(),
         };
         frames.rest().is_empty().then_some(selection)
@@ -260,7 +270,7 @@ mod tests {
     #[test]
     fn messages_read_back() {
         let selection = KeySelection {
-            idempotency_key: Some(b"once".to_vec()),
+            idempotency_keys: [b"once".to_vec(), b"again".to_vec()].into(),
             keys: [b"".to_vec(), b"key".to_vec()].into(),
             patterns: [b"a*".to_vec()].into(),
             is_whole: true,

@@ -76,7 +76,7 @@ impl ActivitySampler {
             let SampledCounters { totals: before, next_slow } = earlier.remove(&db.id).unwrap_or_default();
             let totals = totals(&db, &before);
             let client_ms = db.clients.count() as u64 * span_ms;
-            let DatabaseCounts { transactions, retries, lock_waits } =
+            let DatabaseCounts { transactions, retries, lock_waits, quota_refusals, maxmemory_refusals } =
                 coordinated.remove(&db.id).unwrap_or_default();
             let active = DatabaseSample {
                 client_ms,
@@ -85,7 +85,9 @@ impl ActivitySampler {
                 lock_waits,
                 stops: db.diagnostics.take_stops(),
                 refusals: std::mem::take(&mut db.stats.refusals.lock()),
-                maxmemory_refusals: db.stats.maxmemory_refusals.swap(0, Ordering::Relaxed),
+                quota_refusals,
+                maxmemory_refusals: maxmemory_refusals
+                    + db.stats.maxmemory_refusals.swap(0, Ordering::Relaxed),
                 ..increase(&totals, &before)
             };
             if active != DatabaseSample::default() {

@@ -63,17 +63,6 @@ pub(super) enum Setback {
     Error(ReplyError),
 }
 
-impl Setback {
-    /// The error for the client, if the attempt may have been applied.
-    pub(super) fn if_unknown(&self) -> Option<&ReplyError> {
-        if let Setback::Error(error) = self {
-            Some(error).filter(|error| error.is_outcome_unknown())
-        } else {
-            None
-        }
-    }
-}
-
 impl From<ReplyError> for Setback {
     fn from(error: ReplyError) -> Setback {
         if error == ReplyError::TRANSACTION_MOVED { Setback::Conflict } else { Setback::Error(error) }
@@ -118,6 +107,8 @@ pub(crate) struct Coordinator<'a> {
     pub(super) failed_cuts: u32,
     /// It runs a [long batch](PrepareKind::LongBatch).
     pub(super) is_long_batch: bool,
+    /// The shards that a batch has found full, with their error.
+    pub(super) full_shards: BTreeMap<ShardId, ReplyError>,
     /// The inputs that a program has turned out to need.
     pub(super) inputs: ProgramInputs,
     patience_ms: u64,
@@ -157,6 +148,7 @@ impl<'a> Coordinator<'a> {
             id: new_id(router.wall_ms(), false),
             failed_cuts: 0,
             is_long_batch: false,
+            full_shards: BTreeMap::new(),
             inputs: ProgramInputs::default(),
             patience_ms,
             prepared_at: Instant::now(),
@@ -352,6 +344,10 @@ impl<'a> Coordinator<'a> {
             }
             Err(NoVotes::Unknown) => Setback::Error(DEADLINE_PASSED),
             Err(NoVotes::Error(error)) => error.into(),
+            Err(NoVotes::Full(shards)) => {
+                self.full_shards = shards;
+                Setback::Failed(ReplyError::OUT_OF_MEMORY)
+            }
             Err(NoVotes::Refused(shard, reply)) => {
                 // A refusal has released the earlier attempts.
                 self.holders.remove(&shard);
@@ -399,6 +395,7 @@ impl<'a> Coordinator<'a> {
         }
         let mut votes = BTreeMap::new();
         let mut failures = BTreeMap::new();
+        let mut full = BTreeMap::new();
         while let Some((at, answer)) = pending.next().await {
             match vote_of(head.shards[at], answer) {
                 Ok(vote) => drop(votes.insert(at, (head.shards[at], vote))),
@@ -409,8 +406,17 @@ impl<'a> Coordinator<'a> {
                 {
                     failures.insert(at, NoVotes::Refused(shard, reply));
                 }
+                // The next attempt leaves out what any of them refuses.
+                Err(NoVotes::Error(error))
+                    if kind.is_batch() && ReplyError::OUT_OF_MEMORY.is_for_any_limit(error.line()) =>
+                {
+                    full.insert(head.shards[at], error);
+                }
                 Err(refusal) => return Err(refusal),
             }
+        }
+        if !full.is_empty() {
+            return Err(NoVotes::Full(full));
         }
         failures.into_values().next().map_or(Ok(()), Err)?;
         if votes.len() == shares.len() { Ok(votes.into_values().collect()) } else { Err(NoVotes::Unknown) }
@@ -437,6 +443,8 @@ enum NoVotes {
     Refused(ShardId, Bytes),
     /// A shard has certainly not prepared.
     Error(ReplyError),
+    /// These shards have refused a batch, with these `OOM` errors.
+    Full(BTreeMap<ShardId, ReplyError>),
     /// All may have prepared.
     Unknown,
 }

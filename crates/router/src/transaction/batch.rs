@@ -1,6 +1,6 @@
 //! Runs commands that need not be atomic together as one transaction, so that they take effect in order and in one round.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use meridian_command::{
     EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
@@ -10,12 +10,15 @@ use meridian_command::{
 use meridian_rt::{Retry, clock::Instant};
 use meridian_topology::{DatabaseId, Feature};
 
-use super::{Coordinator, Sender, attempt::Setback, commands_of, has_script, streams};
+use super::{Coordinator, Sender, attempt::Setback, commands_of, has_script, refusal::Refusals, streams};
 use crate::{Router, RoutingTable, merge, plan::link_of, with_deadline};
 
 /// A batch is [long](PrepareKind::LongBatch) if a commit for each of its commands would take more than this. Each of them may
 /// wake a client, who is blocked again a commit later.
 const ONE_BY_ONE_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// A refused batch with fewer requests goes run by run, or member by member. Halving it would take more rounds than it saves.
+pub(super) const HALVED_REQUESTS_MIN: usize = 8;
 
 /// No client gets it.
 const KEYED_ALONE: ReplyError =
@@ -39,11 +42,26 @@ pub(super) struct BatchCommands {
     requests: Vec<(usize, ReplyShape)>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 enum ReplyShape {
     Unchanged,
+    /// The request is left out, and this is its reply.
+    Refused(ReplyError),
     Transaction(Protocol),
     Streams(Protocol),
+}
+
+/// The reason why a batch has no replies.
+pub(super) enum BatchSetback {
+    /// Nothing was applied, and shards are full or closed.
+    Refused(Refusals),
+    Other(Setback),
+}
+
+impl<T: Into<Setback>> From<T> for BatchSetback {
+    fn from(setback: T) -> BatchSetback {
+        BatchSetback::Other(setback.into())
+    }
 }
 
 /// Whether a client's record may be a part of a batch.
@@ -72,11 +90,20 @@ pub(crate) fn may_join(record: &Record<'_>) -> bool {
 }
 
 impl BatchCommands {
-    /// `requests` are records that [may join](may_join).
-    pub(super) fn of(requests: &[u8], table: &RoutingTable, database: DatabaseId) -> BatchCommands {
+    /// `requests` are records that [may join](may_join). Those that meet one of the `refusals` get its error.
+    pub(super) fn of(
+        requests: &[u8],
+        table: &RoutingTable,
+        database: DatabaseId,
+        refusals: &Refusals,
+    ) -> BatchCommands {
         let mut batch = BatchCommands { records: Vec::with_capacity(requests.len()), requests: Vec::new() };
         let mut count = 0;
         for request in Records::new(requests).flatten() {
+            if let Some(error) = refusals.error_for(&request, table, database) {
+                batch.requests.push((count, ReplyShape::Refused(error)));
+                continue;
+            }
             let protocol = request.head.protocol;
             let is_split = request.streams().is_some() && link_of(&request, table, database).is_none();
             let reads = if is_split { request.by_stream() } else { None };
@@ -100,8 +127,30 @@ impl BatchCommands {
     }
 
     /// Whether the first `count` commands are those of whole requests.
-    fn may_end_after(&self, count: usize) -> bool {
+    pub(super) fn may_end_after(&self, count: usize) -> bool {
         self.requests.iter().any(|(end, _)| *end == count)
+    }
+
+    /// Whether a command may keep an error that it has got in a program, although it might not get it alone. A long
+    /// pipeline cannot afford to find out.
+    pub(super) fn may_keep(&self, error: &ReplyError) -> bool {
+        let is_long = self.requests.len() >= HALVED_REQUESTS_MIN;
+        let is_transaction = |(_, shape): &(usize, ReplyShape)| matches!(shape, ReplyShape::Transaction(_));
+        match error.code() {
+            // The program is as full as its fullest shard. The members of a group all have the same shards.
+            "OOM" => is_long || self.requests.is_empty(),
+            // Its shard may have lost a script that another has. Only outside a transaction can the client send it again.
+            "NOSCRIPT" => is_long && !self.requests.iter().any(is_transaction),
+            _ => true,
+        }
+    }
+
+    /// The errors of the requests that are left out, among the first `count`.
+    pub(super) fn refused(&self, count: usize) -> impl Iterator<Item = &ReplyError> {
+        self.requests.iter().take(count).filter_map(|(_, shape)| match shape {
+            ReplyShape::Refused(error) => Some(error),
+            _ => None,
+        })
     }
 
     /// The length-prefixed replies to the first requests, from those to their commands.
@@ -117,12 +166,17 @@ impl BatchCommands {
             let rest = frames.rest();
             frames.by_ref().take(end - start).for_each(drop);
             let own = &rest[..rest.len() - frames.rest().len()];
-            match *shape {
+            match shape {
                 ReplyShape::Unchanged => out.extend_from_slice(own),
-                ReplyShape::Transaction(protocol) => {
-                    Replies::put(&mut out, &transaction_reply(protocol, own))
+                ReplyShape::Refused(error) => {
+                    let mut line = Vec::new();
+                    error.write(&mut line);
+                    Replies::put(&mut out, &line);
                 }
-                ReplyShape::Streams(protocol) => Replies::put(&mut out, &streams::merge(protocol, own)),
+                ReplyShape::Transaction(protocol) => {
+                    Replies::put(&mut out, &transaction_reply(*protocol, own))
+                }
+                ReplyShape::Streams(protocol) => Replies::put(&mut out, &streams::merge(*protocol, own)),
             }
             start = *end;
         }
@@ -155,7 +209,7 @@ impl Router {
         batch: &BatchCommands,
         deadline: Instant,
         source: BatchSource,
-    ) -> Result<Vec<u8>, Setback> {
+    ) -> Result<Vec<u8>, BatchSetback> {
         let mut coordinator = Coordinator::new(self, from, &[], &|| None);
         let mut retry = Retry::until(coordinator.conflict_backoff(), deadline);
         let records = &batch.records[..];
@@ -169,20 +223,19 @@ impl Router {
         coordinator.is_long_batch =
             one_by_one > ONE_BY_ONE_TIME_MAX && coordinator.table.format().has(Feature::LongBatches);
         let kind = if coordinator.is_long_batch { PrepareKind::LongBatch } else { PrepareKind::Batch };
-        let may_end_after = |count| batch.may_end_after(count);
         loop {
             coordinator.refresh_table()?;
-            // A program stores only one reply.
-            if has_keys && (is_program || !coordinator.table.format().has(Feature::IdempotentBatches)) {
-                return Err(Setback::Failed(KEYED_ALONE));
+            if has_keys && !coordinator.table.format().has(Feature::IdempotentBatches) {
+                return Err(Setback::Failed(KEYED_ALONE).into());
             }
             let outcome = if is_program {
-                let run = Box::pin(coordinator.run_together(records, &may_end_after));
+                let run = Box::pin(coordinator.run_together(batch));
                 with_deadline(deadline, run).await.map(Some)
             } else {
                 with_deadline(deadline, coordinator.run_split(kind, records)).await
             };
             coordinator.release();
+            let full_shards = mem::take(&mut coordinator.full_shards);
             match outcome {
                 Ok(Some(replies)) => return Ok(replies),
                 Ok(None) => is_program = true,
@@ -194,7 +247,13 @@ impl Router {
                 Err(Setback::Conflict) if retry.wait().await.is_ok() => {
                     self.transaction_counts.note_retry(database);
                 }
-                Err(setback) => return Err(setback),
+                Err(Setback::Failed(error) | Setback::Error(error))
+                    if !error.is_outcome_unknown()
+                        && let Some(refusals) = Refusals::of(&error, full_shards.clone()) =>
+                {
+                    return Err(BatchSetback::Refused(refusals));
+                }
+                Err(setback) => return Err(setback.into()),
             }
         }
     }

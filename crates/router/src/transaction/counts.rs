@@ -34,6 +34,10 @@ pub struct DatabaseCounts {
     pub retries: u64,
     /// See [`TransactionCounts::lock_waits`].
     pub lock_waits: u64,
+    /// The requests that were left out of a batch because the database had reached its memory quota.
+    pub quota_refusals: u64,
+    /// The same for the nodes' `maxmemory`.
+    pub maxmemory_refusals: u64,
 }
 
 impl TransactionCounts {
@@ -50,6 +54,16 @@ impl TransactionCounts {
         };
         count.fetch_add(1, Relaxed);
         self.recent.lock().entry(database).or_default().transactions += 1;
+    }
+
+    /// Counts a request that was left out of a batch with this error. No shard has seen it.
+    pub(super) fn note_refusal(&self, database: DatabaseId, error: &ReplyError) {
+        let is = |limit: ReplyError| *error == limit || *error == limit.aborting_transaction();
+        if is(ReplyError::OUT_OF_MEMORY) {
+            self.recent.lock().entry(database).or_default().maxmemory_refusals += 1;
+        } else if is(ReplyError::OUT_OF_MEMORY.of_quota()) {
+            self.recent.lock().entry(database).or_default().quota_refusals += 1;
+        }
     }
 
     pub(crate) fn note_retry(&self, database: DatabaseId) {

@@ -2,7 +2,7 @@
 //!
 //! A lock lasts for a write through the log, which alone would allow a few hundred transactions per second on a key. So a
 //! transaction that would meet the locks of one in flight waits here, and then leaves with the others that have waited. If their
-//! joint attempt is refused, each runs alone.
+//! joint attempt is refused, they are halved, and only the last few run alone.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,7 +20,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
-    batch::{BatchCommands, BatchSource},
+    attempt::Setback,
+    batch::{BatchCommands, BatchSetback, BatchSource, HALVED_REQUESTS_MIN},
     has_script,
 };
 use crate::{DEADLINE_PASSED, Router, plan::link_of};
@@ -292,29 +293,39 @@ impl Router {
 
     async fn run_group(&self, database: DatabaseId, mut group: Group) {
         group.release_urgent(Instant::now());
-        let members = std::mem::take(&mut group.members);
-        let records: Vec<u8> = members.iter().flat_map(|member| &member.records).copied().collect();
-        let deadline = members.iter().map(|member| member.deadline).fold(self.deadline(), Instant::min);
-        let batch = BatchCommands::atomic(records);
-        match self.run_batch((database, 0), &batch, deadline, BatchSource::Group).await {
-            Ok(replies) => {
-                let mut frames = Replies::new(&replies);
-                for member in members {
-                    let mut own = Vec::new();
-                    frames
-                        .by_ref()
-                        .take(wire::commands(&member.records).count())
-                        .for_each(|reply| Replies::put(&mut own, reply));
-                    member.admit(Admission::Joined(Ok(own)));
+        let mut pending = vec![std::mem::take(&mut group.members)];
+        while let Some(mut members) = pending.pop() {
+            let records: Vec<u8> = members.iter().flat_map(|member| &member.records).copied().collect();
+            let deadline = members.iter().map(|member| member.deadline).fold(self.deadline(), Instant::min);
+            let batch = BatchCommands::atomic(records);
+            match self.run_batch((database, 0), &batch, deadline, BatchSource::Group).await {
+                Ok(replies) => answer(members, &replies),
+                Err(BatchSetback::Other(Setback::Error(error))) if error.is_outcome_unknown() => {
+                    for member in members {
+                        member.admit(Admission::Joined(Err(error.clone())));
+                    }
                 }
+                Err(BatchSetback::Other(Setback::Failed(_) | Setback::Error(_)))
+                    if members.len() >= HALVED_REQUESTS_MIN && Instant::now() < deadline =>
+                {
+                    pending.push(members.split_off(members.len() / 2));
+                    pending.push(members);
+                }
+                Err(_) => group.members.append(&mut members),
             }
-            Err(setback) => match setback.if_unknown() {
-                Some(error) => {
-                    members.into_iter().for_each(|member| member.admit(Admission::Joined(Err(error.clone()))))
-                }
-                None => group.members = members,
-            },
         }
+    }
+}
+
+/// Gives each member its share of their length-prefixed replies.
+fn answer(members: Vec<Member>, replies: &[u8]) {
+    let mut frames = Replies::new(replies);
+    for member in members {
+        let mut own = Vec::new();
+        for reply in frames.by_ref().take(wire::commands(&member.records).count()) {
+            Replies::put(&mut own, reply);
+        }
+        member.admit(Admission::Joined(Ok(own)));
     }
 }
 

@@ -6,10 +6,11 @@
 use std::mem;
 
 use meridian_command::{
-    Route,
-    wire::{self, KeySelection, Record},
+    EngineCommand, Route,
+    wire::{self, KeySelection, Record, Records},
 };
 
+use super::commands_of;
 use crate::pubsub::ReceiverInputs;
 
 /// After this many runs, the large values are copied after all.
@@ -36,13 +37,16 @@ pub(super) struct ProgramInputs {
 impl ProgramInputs {
     /// Begins an attempt with the keys that `call` names, and those that earlier attempts have found.
     pub(super) fn begin(&mut self, call: &Record<'_>) {
-        let keys = call.keys();
-        if let Some(once) = wire::Once::of(call) {
+        for request in Records::new(commands_of(call)).flatten() {
+            let Some(once) = wire::Once::of(&request) else { continue };
             // Two calls under one idempotency key must conflict at the home.
-            self.selection.is_whole |= keys.iter().all(|key| key.is_empty());
-            let splits = wire::without_key(call.clone()).head.command.spec().route == Route::SplitKeys;
-            self.selection.idempotency_key = splits.then(|| once.key.to_vec());
+            self.selection.is_whole |= request.keys().iter().all(|key| key.is_empty());
+            let is_in_batch = call.head.command == EngineCommand::ExecuteAll;
+            if is_in_batch || wire::without_key(request).head.command.spec().route == Route::SplitKeys {
+                self.selection.idempotency_keys.insert(once.key.to_vec());
+            }
         }
+        let keys = call.keys();
         // Libraries pass an empty name for a key that a script does not use. Its lock would serialize all their calls.
         self.selection.keys.extend(keys.into_iter().filter(|key| !key.is_empty()).map(<[u8]>::to_vec));
         self.selection.is_whole |= self.selection.keys.len() > KEY_LOCKS_MAX;

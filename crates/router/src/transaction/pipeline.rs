@@ -1,8 +1,9 @@
 //! Runs a pipeline over several shards so that its commands take effect in their order.
 //!
 //! A [batch](super::batch) does that in one round. Without it, each *run* of commands for one shard waits for the one before it.
-//! That costs a commit per run, so a batch outwaits locks, slot moves and elections. One that is refused is halved, and only
-//! the last few commands go run by run, to get the replies that they would get alone.
+//! That costs a commit per run, so a batch outwaits locks, slot moves and elections, and leaves out the requests that a full or
+//! closed shard [refuses](super::refusal). After any other refusal it is halved, and only the last few commands go run by run,
+//! to get the replies that they would get alone.
 
 use std::{
     ops::Range,
@@ -26,10 +27,11 @@ use tokio::sync::oneshot;
 
 use super::{
     attempt::Setback,
-    batch::{BatchCommands, BatchSource, may_join},
+    batch::{BatchCommands, BatchSetback, BatchSource, HALVED_REQUESTS_MIN, may_join},
     framed,
     groups::Admission,
     has_script, home_link,
+    refusal::Refusals,
 };
 use crate::{
     BatchPart, DEADLINE_PASSED, PartWaiter, Router, RoutingTable, WaitFor, plan::link_of, with_deadline,
@@ -37,8 +39,6 @@ use crate::{
 
 /// Where a write takes less, two runs are as fast one after the other as in a batch, and take no locks.
 const NEARBY_WRITE_TIME: Duration = Duration::from_millis(10);
-/// A refused batch with fewer commands goes run by run. Halving it would take more rounds than it saves.
-const HALVED_COMMANDS_MIN: usize = 8;
 /// The delays of a batch while one of its shards has no known leader.
 const LEADER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 /// After this long, the commands before the first one for that shard go ahead. A search for a healthy leader takes less.
@@ -179,16 +179,28 @@ impl Router {
     async fn try_batch(&self, pipeline: &Pipeline, commands: &Bytes) -> Option<Tried> {
         let part = &pipeline.part;
         let count = wire::commands(commands).count();
-        let batch = BatchCommands::of(commands, &pipeline.table, part.database);
+        let mut refusals = Refusals::default();
+        let mut batch = BatchCommands::of(commands, &pipeline.table, part.database, &refusals);
         let begun = Instant::now();
         let mut retry = Retry::until(LEADER_BACKOFF, part.deadline);
         let error = loop {
             match self.attempt_batch(pipeline, commands, &batch).await {
                 Ok(replies) => {
                     self.transaction_counts.note_end(part.database, None);
-                    return Some(Tried::with_replies(commands, batch.assemble(replies)));
+                    let replies = batch.assemble(replies);
+                    let refused = batch.refused(Replies::new(&replies).count());
+                    refused.for_each(|error| self.transaction_counts.note_refusal(part.database, error));
+                    return Some(Tried::with_replies(commands, replies));
                 }
-                Err(Setback::NoLeader) => {
+                Err(BatchSetback::Refused(found)) if count >= HALVED_REQUESTS_MIN => {
+                    refusals.extend(found);
+                    let rest = BatchCommands::of(commands, &self.table(), part.database, &refusals);
+                    if rest.refused(count).count() <= batch.refused(count).count() {
+                        return Some(Tried::divided_after(commands, count / 2));
+                    }
+                    batch = rest;
+                }
+                Err(BatchSetback::Other(Setback::NoLeader)) => {
                     let served = self.commands_with_leaders(part.database, commands);
                     if (1..count).contains(&served) && begun.elapsed() >= LEADER_PATIENCE {
                         return Some(Tried::divided_after(commands, served));
@@ -197,14 +209,14 @@ impl Router {
                         break ReplyError::NOT_APPLIED_NO_LEADER;
                     }
                 }
-                Err(Setback::Conflict) => break ReplyError::LOCKED,
-                Err(Setback::Error(error))
+                Err(BatchSetback::Other(Setback::Conflict)) => break ReplyError::LOCKED,
+                Err(BatchSetback::Other(Setback::Error(error)))
                     if error.is_outcome_unknown() || part.deadline <= Instant::now() =>
                 {
                     break error;
                 }
                 Err(_) => {
-                    return (count >= HALVED_COMMANDS_MIN).then(|| Tried::divided_after(commands, count / 2));
+                    return (count >= HALVED_REQUESTS_MIN).then(|| Tried::divided_after(commands, count / 2));
                 }
             }
         };
@@ -218,7 +230,10 @@ impl Router {
         Pipeline { part, table, source }: &Pipeline,
         commands: &[u8],
         batch: &BatchCommands,
-    ) -> Result<Vec<u8>, Setback> {
+    ) -> Result<Vec<u8>, BatchSetback> {
+        if batch.records.is_empty() {
+            return Ok(Vec::new());
+        }
         if has_script(&batch.records) {
             let home = |call: Record<'_>| home_link(table, part.database, &call);
             let calls =
@@ -226,7 +241,7 @@ impl Router {
             self.provide_scripts(table, part.database, &calls.collect::<Vec<_>>()).await?;
         }
         match self.join(part.database, &batch.records, part.deadline).await {
-            Admission::Joined(replies) => replies.map_err(Setback::Error),
+            Admission::Joined(replies) => Ok(replies.map_err(Setback::Error)?),
             Admission::Alone(_in_flight) => {
                 self.run_batch((part.database, part.client), batch, part.deadline, *source).await
             }

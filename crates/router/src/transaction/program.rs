@@ -22,6 +22,7 @@ use meridian_topology::{DatabaseId, Feature, ShardId};
 use super::{
     Coordinator,
     attempt::{Setback, Share, Vote, whole_database},
+    batch::BatchCommands,
     commands_of, internal, record,
 };
 use crate::{Link, RoutingTable, deadline, local::TouchedKeys};
@@ -65,23 +66,20 @@ impl Coordinator<'_> {
     }
 
     /// Runs scripts and commands that need not be atomic together as one program, and returns their length-prefixed replies.
-    /// Those may be only the first ones, if the program `may_end_after` their number.
+    /// Those may be only the first ones, if the batch [may end](BatchCommands::may_end_after) after their number.
     ///
     /// # Errors
     /// [`Setback::Failed`] if any might behave otherwise alone. They share a budget, and before format 7 any error
     /// may come from it. A script's report cannot be told apart from those of the others.
-    pub(super) async fn run_together(
-        &mut self,
-        records: &[u8],
-        may_end_after: &(dyn Fn(usize) -> bool + Sync),
-    ) -> Result<Vec<u8>, Setback> {
+    pub(super) async fn run_together(&mut self, batch: &BatchCommands) -> Result<Vec<u8>, Setback> {
+        let records = &batch.records[..];
         let db_index = Records::new(records).flatten().next().map_or(0, |first| first.head.db_index);
         // The locks count as the access to the keys, before the run and in one numbered database.
         let is_misjudged = |call: Record<'_>| {
             call.head.db_index != db_index
                 || matches!(call.head.command, EngineCommand::ObjectIdletime | EngineCommand::ObjectFreq)
         };
-        if Records::new(records).flatten().any(is_misjudged) {
+        if Records::new(records).flatten().map(wire::without_key).any(is_misjudged) {
             return Err(Setback::Failed(NOT_TOGETHER));
         }
         let all = record(Head { db_index, ..internal(EngineCommand::ExecuteAll) }, &[&[], records]);
@@ -92,16 +90,15 @@ impl Coordinator<'_> {
         let executed = parsed.left();
         let has_own_errors = self.table.format().has(Feature::AtomicStops);
         for one in parsed {
-            if ReplyError::from_reply(one)
-                .is_some_and(|error| !has_own_errors || matches!(error.code(), "OOM" | "NOSCRIPT"))
-            {
+            if ReplyError::from_reply(one).is_some_and(|error| !has_own_errors || !batch.may_keep(&error)) {
                 return Err(Setback::Failed(NOT_TOGETHER));
             }
             Replies::put(&mut replies, one);
         }
         let count = Replies::new(&replies).count();
         // A reply that cannot be parsed must not pass for an early end: its command would run again.
-        if count as u64 != executed.max(1) || count < wire::commands(records).count() && !may_end_after(count)
+        if count as u64 != executed.max(1)
+            || count < wire::commands(records).count() && !batch.may_end_after(count)
         {
             return Err(Setback::Failed(NOT_TOGETHER));
         }
@@ -142,6 +139,9 @@ impl Coordinator<'_> {
                     head.fill = head.fill.max(point.fill);
                 }
                 head.id = self.id;
+                if is_batch && let Some(error) = wire::memory_error(head.fill) {
+                    self.full_shards = by_shard.keys().map(|shard| (*shard, error.clone())).collect();
+                }
             }
             // Under the same locks, runs differ only in their inputs, even if they derive keys from the time.
             needs_locks = match self.run_once(call, &by_shard, &head, home).await {
@@ -246,7 +246,7 @@ impl Coordinator<'_> {
 
     /// The part of a selection that each shard locks.
     fn divide(&self, selection: &KeySelection, home: &Arc<Link>) -> Result<ShardSelections, ReplyError> {
-        let KeySelection { keys, patterns, is_whole, covers_all, scans, copied, calls, idempotency_key } =
+        let KeySelection { keys, patterns, is_whole, covers_all, scans, copied, calls, idempotency_keys } =
             selection;
         let empty = |link: &Arc<Link>| {
             (
@@ -256,7 +256,7 @@ impl Coordinator<'_> {
                     is_whole: *is_whole,
                     covers_all: *covers_all,
                     scans: scans.clone(),
-                    idempotency_key: idempotency_key.clone(),
+                    idempotency_keys: idempotency_keys.clone(),
                     ..KeySelection::default()
                 },
             )

@@ -29,11 +29,19 @@ pub(crate) async fn idempotent(mut client: Client) {
     let mut count = 0;
     let counters = *client.draw.pick(&[1, 4]);
     let names: Vec<_> = (0..counters).map(|counter| format!("once-{}-{counter}", client.number)).collect();
+    let has_script = client.world.scenario.cross_shard().has_transactions() && client.draw.percent(50);
     loop {
         client.think().await;
         let request = if client.draw.percent(30) { client.draw.between(1, count + 1) } else { count + 1 };
-        let increment =
-            |name| [call(["CLIENT", "IDEMPOTENCY", &format!("{name}-{request}")]), call(["INCR", name])];
+        let increment = |name: &str| {
+            let command = if name == names[0] && has_script {
+                // Its second key may be on another shard, which makes the pipeline a program.
+                call(["EVAL", "return redis.call('INCR', KEYS[1])", "2", name, &format!("{name}-beside")])
+            } else {
+                call(["INCR", name])
+            };
+            [call(["CLIENT", "IDEMPOTENCY", &format!("{name}-{request}")]), command]
+        };
         let calls: Vec<_> = names.iter().map(String::as_str).flat_map(increment).collect();
         let values = loop {
             if client.world.finishing() {

@@ -32,7 +32,9 @@ fn abort_if_refused(meter: &Meter, error: ReplyError, tell: impl FnOnce(ScriptRe
 
 fn execute_if_unchanged(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let conditions = conditions(&args[0])?;
-    let queued = Queued::check(&args[1])?;
+    let is_batch = writer.is_scratch()
+        && writer.transactions().program.as_ref().is_some_and(|program| program.batch.is_some());
+    let queued = if is_batch { Queued::check_batch(&args[1]) } else { Queued::check(&args[1]) }?;
     let refused = writer.is_full() && queued.needs_memory;
     // The conditions of a program were checked with its locks.
     let holds = writer.is_scratch() || conditions_hold(writer, &conditions);
@@ -78,7 +80,7 @@ fn execute_each(
             return Err(reason);
         }
         reply.raw(&one);
-        if writer.is_scratch() && ends_batch(writer, &record) {
+        if writer.is_scratch() && ends_batch(writer, &wire::without_key(record)) {
             let replies = reply.since(first).to_vec();
             reply.rewind(header);
             reply.array(count);
@@ -159,26 +161,27 @@ pub(super) struct Queued {
 
 impl Queued {
     pub(super) fn check(records: &[u8]) -> Result<Queued, ReplyError> {
-        Queued::of(Records::new(records).map(Result::ok))
+        Queued::of(records, false)
     }
 
     /// Like [`Queued::check`], for records that may have idempotency keys.
     pub(super) fn check_batch(records: &[u8]) -> Result<Queued, ReplyError> {
-        Queued::of(Records::new(records).map(|record| {
-            record.ok().map(|record| {
-                if wire::Once::of(&record).is_some() { wire::without_key(record) } else { record }
-            })
-        }))
+        Queued::of(records, true)
     }
 
-    fn of<'a>(records: impl Iterator<Item = Option<Record<'a>>>) -> Result<Queued, ReplyError> {
+    fn of(records: &[u8], admits_keys: bool) -> Result<Queued, ReplyError> {
         let mut queued = Queued::default();
-        for record in records {
-            let record = record.filter(|record| !record.head.command.spec().is_internal());
-            let record = record.ok_or(ReplyError::INTERNAL_MALFORMED)?;
+        for record in Records::new(records) {
+            let record = record.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
+            let has_key = admits_keys && wire::Once::of(&record).is_some();
+            let record = if has_key { wire::without_key(record) } else { record };
+            if record.head.command.spec().is_internal() {
+                return Err(ReplyError::INTERNAL_MALFORMED);
+            }
             queued.count += 1;
             queued.may_write |= record.head.command.spec().is_write();
-            queued.needs_memory |= record.head.command.spec().flags.contains(Flags::DENYOOM);
+            // A command with a key checks the memory itself, unless it replays its reply.
+            queued.needs_memory |= !has_key && record.head.command.spec().flags.contains(Flags::DENYOOM);
             queued.work += cost::of_arguments(record.head.command, record.args());
         }
         Ok(queued)

@@ -9,7 +9,7 @@ use meridian_command::{
     Args, EngineCommand, ReplyError, ReplyWriter, Route,
     wire::{
         ChannelCounts, CopyAllowance, KeySelection, Once, ParticipantReply, ProgramResult, ReceiverCounts,
-        Record as Call, Records, RunHead, without_key,
+        Record as Call, Records, RunHead, inner_batch, without_key,
     },
 };
 use meridian_topology::{Feature, Slot, slot_of};
@@ -26,7 +26,7 @@ use crate::{
     family::Outcome,
     fence,
     idempotency::{self, IdempotencyKey},
-    keyspace::{DB_COUNT, Reader, Record, ScratchStore},
+    keyspace::{DB_COUNT, Reader, Record, ScratchStore, Writer},
     local::Local,
     random::Random,
     snapshot::{Input, decode_record, encode_record, put_bytes},
@@ -52,7 +52,7 @@ const SCANNED: u8 = u8::MAX - 3;
 const LAG: u8 = u8::MAX - 4;
 
 /// `TX-FETCH head selection [allowance]`: replies with the selected keys, each as `db_index u8 | record` or as
-/// `REMOTE | key | results`, with the scanned names, the selected idempotency record, and for a batch with the awaited keys.
+/// `REMOTE | key | results`, with the scanned names, the selected idempotency records, and for a batch with the awaited keys.
 pub(crate) fn fetch(
     local: Local,
     reader: &Reader<'_>,
@@ -139,12 +139,18 @@ fn fetch_selection(
         out.push(AWAITED);
         put_bytes(&mut out, key);
     }
-    let mut stored = vec![ANSWER];
-    if selection.idempotency_key.as_ref().is_some_and(|key| reader.encode_answer(key, &mut stored)) {
-        out.extend(stored);
-    }
+    fetch_answers(reader, selection, &mut out);
     fetch_names(reader, selection, &mut out)?;
     Ok((out.len() <= bytes_max).then_some(out))
+}
+
+fn fetch_answers(reader: &Reader<'_>, selection: &KeySelection, out: &mut Vec<u8>) {
+    for key in &selection.idempotency_keys {
+        let mut stored = vec![ANSWER];
+        if reader.encode_answer(key, &mut stored) {
+            out.extend(stored);
+        }
+    }
 }
 
 fn fetch_names(reader: &Reader<'_>, selection: &KeySelection, out: &mut Vec<u8>) -> Outcome {
@@ -264,9 +270,12 @@ fn run_on(
     let mut remote_keys = RemoteKeys::new(head);
     let mut batch = ProgramBatch { awaited: awaited(reader, head, given).cloned().collect(), wakes: false };
     let mut scanned = ScannedKeys::default();
-    let mut own_names = Vec::new();
-    fetch_names(reader, given, &mut own_names)?;
-    let inputs = &mut [Input::new(fetched), Input::new(&own_names)];
+    let mut own_inputs = Vec::new();
+    fetch_names(reader, given, &mut own_inputs)?;
+    if head.is_batch {
+        fetch_answers(reader, given, &mut own_inputs);
+    }
+    let inputs = &mut [Input::new(fetched), Input::new(&own_inputs)];
     while let Some(input) = inputs.iter_mut().find(|input| !input.is_empty()) {
         match input.byte().map_err(|_| MALFORMED)? {
             REMOTE => remote_keys.read_one(input, given).map_err(|_| MALFORMED)?,
@@ -322,8 +331,17 @@ fn execute(
     if let Some(error) = fence::refusal(writer.fence(), None, call).or_else(full) {
         return Err(error);
     }
-    let name = Once::of(call).map(|once| IdempotencyKey::new(writer.database(), once.key));
-    let earlier = name.as_ref().and_then(|name| writer.answers().get(name, head.time_ms).cloned());
+    let requests = if head.is_batch { inner_batch(call).ok_or(MALFORMED)? } else { call.bytes };
+    let keyed: Vec<_> = Records::new(requests)
+        .flatten()
+        .filter_map(|request| {
+            Some((IdempotencyKey::new(writer.database(), Once::of(&request)?.key), request))
+        })
+        .collect();
+    let answers = |writer: &mut Writer<'_>| -> Vec<_> {
+        keyed.iter().map(|(name, _)| writer.answers().get(name, head.time_ms).cloned()).collect()
+    };
+    let earlier = answers(&mut writer);
     let mut reply = Vec::new();
     writer.transactions().remote = (!remote_keys.is_empty()).then(|| remote_keys.into());
     writer.transactions().program = Some(Box::new(keys));
@@ -348,7 +366,7 @@ fn execute(
     if !report.is_empty() {
         reply.splice(..0, report.encode());
     }
-    let stored = name.as_ref().and_then(|name| writer.answers().get(name, head.time_ms).cloned());
+    let stored = answers(&mut writer);
     let is_open = writer.fence().is_open();
     let is_new_script =
         |text: &[u8]| is_open && reader.scripts().is_none_or(|known| known.by_text(text).is_none());
@@ -357,8 +375,10 @@ fn execute(
     let mut splitter = WriteSplitter::new(head, reader.meter(), call, scratch.lag_ms);
     let mut writer = scratch.writer(&random, &meter, head.time_ms);
     writer.redoing(|writer| splitter.add_redo(writer, redo, is_new_script))?;
-    if let Some((name, stored)) = name.zip(stored.filter(|stored| earlier.as_ref() != Some(stored))) {
-        splitter.add_answer(&without_key(call.clone()), &name, &stored);
+    for ((name, request), (earlier, stored)) in keyed.into_iter().zip(earlier.into_iter().zip(stored)) {
+        if let Some(stored) = stored.filter(|stored| earlier.as_ref() != Some(stored)) {
+            splitter.add_answer(&without_key(request), &name, &stored);
+        }
     }
     splitter.add_attempts(call);
     let (writes, misses) = splitter.finish();

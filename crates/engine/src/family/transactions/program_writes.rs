@@ -130,7 +130,10 @@ impl<'h> WriteSplitter<'h> {
         let record = wire::record(EngineCommand::TxAnswer, &[&encoded]);
         let shards = match call.head.command.spec().route {
             Route::AllShards | Route::SplitKeys => self.owners(call),
-            _ => [self.head.home].into(),
+            _ => {
+                let first = call.keys().into_iter().find(|key| !key.is_empty());
+                [first.map_or(self.head.home, |key| self.head.owner(slot_of(key)))].into()
+            }
         };
         shards.into_iter().for_each(|shard| self.add(shard, &record, [0, ANY_REPLY]));
     }

@@ -64,16 +64,31 @@ fn a_pipeline_with_idempotency_keys_gets_no_errors_and_runs_once() -> Result<()>
     let dev = Dev::start(&["--regions", "a,b,c", "--wan", "a:b=90ms,a:c=90ms,b:c=90ms"])?;
     dev.ask(&["db", "create", "shop", "--survive", "region", "--spread", "3"])?;
     let mut client = dev.client_in(0, &dev.variable("shop", "REDIS_URL")?)?;
-    let lines = (0..DEPTH).flat_map(|n| {
+    run_once(&mut client, 0, 1)?;
+    client.call(&["FLUSHALL"])?;
+    // Scripts over shards make the pipeline a program.
+    run_once(&mut client, DEPTH, 2)
+}
+
+fn commands_of(lines: impl IntoIterator<Item = String>) -> Vec<Vec<String>> {
+    lines.into_iter().map(|line| line.split(' ').map(str::to_owned).collect()).collect()
+}
+
+/// A script that counts in `count:n`, and declares one or two keys.
+fn counting_script(n: usize, keys: usize) -> String {
+    format!("EVAL return(redis.call('incr',KEYS[1])) {keys} count:{n} beside:{n}")
+}
+
+fn run_once(client: &mut Client, first: usize, script_keys: usize) -> Result<()> {
+    let commands = commands_of((first..first + DEPTH).flat_map(|n| {
         let command = match n % 4 {
             0 => format!("INCR count:{n}"),
             1 => format!("MSET one:{n} x two:{n} y"),
             2 => format!("DEL one:{0} two:{0}", n - 1),
-            _ => format!("EVAL return(redis.call('incr',KEYS[1])) 1 count:{n}"),
+            _ => counting_script(n, script_keys),
         };
         [format!("CLIENT IDEMPOTENCY key:{n}"), command]
-    });
-    let commands: Vec<Vec<String>> = lines.map(|line| line.split(' ').map(str::to_owned).collect()).collect();
+    }));
     let first = client.pipeline(&commands)?;
     for replies in first.chunks(8) {
         let expected = [Value::Integer(1), replies[0].clone(), Value::Integer(2), Value::Integer(1)];
@@ -88,5 +103,54 @@ fn a_pipeline_with_idempotency_keys_gets_no_errors_and_runs_once() -> Result<()>
         ensure!(client.pipeline(one)? == replies, "{one:?}");
     }
     ensure!(client.call(&["DBSIZE"])? == Value::Integer(DEPTH as i64 / 2));
+    Ok(())
+}
+
+#[test]
+fn a_pipeline_to_a_full_database_gets_its_refusals_and_no_timeout() -> Result<()> {
+    let dev = Dev::start(&["--regions", "a,b,c", "--wan", "a:b=90ms,a:c=90ms,b:c=90ms"])?;
+    dev.ask(&["db", "create", "shop", "--survive", "region", "--spread", "3", "--memory", "6mb"])?;
+    let mut client = dev.client_in(0, &dev.variable("shop", "REDIS_URL")?)?;
+    let earlier =
+        commands_of((0..DEPTH).flat_map(|n| [format!("CLIENT IDEMPOTENCY {n}"), format!("INCR early:{n}")]));
+    let earlier_replies = client.pipeline(&earlier)?;
+    let filler = "x".repeat(100_000);
+    let mut number = 0;
+    while client.call(&["SET", &format!("{{full}}{number}"), &filler]).is_ok() {
+        number += 1;
+    }
+    for (first, script_keys) in [(0, 1), (DEPTH, 2)] {
+        let numbers = first..first + DEPTH;
+        let request = |n: usize| match n % 4 {
+            0 => vec![format!("INCR count:{n}")],
+            1 => vec!["MULTI".to_owned(), format!("INCR count:{n}"), "EXEC".to_owned()],
+            2 => vec![format!("CLIENT IDEMPOTENCY key:{n}"), format!("INCR count:{n}")],
+            _ => vec![counting_script(n, script_keys)],
+        };
+        let mut replies = client.pipeline(&commands_of(numbers.clone().flat_map(request)))?.into_iter();
+        let stored = client.pipeline(&commands_of(numbers.clone().map(|n| format!("EXISTS count:{n}"))))?;
+        let mut refused = 0;
+        for (n, stored) in numbers.zip(stored) {
+            let reply = format!("{:?}", replies.nth(request(n).len() - 1));
+            let is_refused = reply.contains("OOM command not allowed");
+            ensure!(is_refused || reply.contains("Integer(1)"), "{n}: {reply}");
+            ensure!(stored == Value::Integer((!is_refused).into()), "{n}: {reply}");
+            refused += usize::from(is_refused);
+        }
+        ensure!(refused > DEPTH / 5, "{refused}");
+    }
+    ensure!(client.pipeline(&earlier)? == earlier_replies, "a full shard replays its replies");
+    Ok(())
+}
+
+#[test]
+fn a_pipeline_of_unknown_scripts_over_shards_gets_no_timeout() -> Result<()> {
+    let dev = Dev::start(&["--regions", "a,b,c", "--wan", "a:b=90ms,a:c=90ms,b:c=90ms"])?;
+    dev.ask(&["db", "create", "shop", "--survive", "region", "--spread", "3"])?;
+    let mut client = dev.client_in(0, &dev.variable("shop", "REDIS_URL")?)?;
+    let calls = (0..DEPTH).map(|n| format!("EVALSHA {} 2 one:{n} two:{n}", "a".repeat(40)));
+    for reply in client.pipeline(&commands_of(calls))? {
+        ensure!(format!("{reply:?}").contains("NOSCRIPT"), "{reply:?}");
+    }
     Ok(())
 }
