@@ -3,7 +3,7 @@
 //! The call is recognized by the shard's exact reply. A script that returns the same error has a report before it, because it
 //! must not run twice.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use meridian_command::{
@@ -14,6 +14,9 @@ use meridian_router::{RoutingTable, ShardCall};
 
 use super::{PartRoute, PendingReply, ReadBatch};
 use crate::connection::error_line;
+
+/// Calls are repeated one after the other. If their commits would take longer than this, they keep their NOSCRIPT.
+const REPETITION_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Whether any of these concatenated replies may be the shard's `NOSCRIPT` error.
 pub(in crate::connection) fn may_be_missing(replies: &[u8]) -> bool {
@@ -88,9 +91,40 @@ impl ReadBatch {
         found
     }
 
+    fn call_of(&self, missing: &MissingScript) -> Option<Record<'_>> {
+        Records::new(&self.texts[missing.part]).nth(missing.record)?.ok()
+    }
+
+    /// The calls whose scripts some shard has, and the reads behind them.
+    async fn worth_repeating(&self, table: &RoutingTable, all: Vec<MissingScript>) -> Vec<MissingScript> {
+        let mut is_cached = BTreeMap::new();
+        let mut kept = Vec::new();
+        for missing in all {
+            let Some(sha) = self.call_of(&missing).and_then(|call| sha_of(&call).map(<[u8]>::to_vec)) else {
+                if !kept.is_empty() {
+                    kept.push(missing);
+                }
+                continue;
+            };
+            if !is_cached.contains_key(&sha) {
+                // After an error, the client gets the NOSCRIPT, and sends the script.
+                let found = self.db.process.router.find_script(table, self.db.id, &sha).await;
+                is_cached.insert(sha.clone(), matches!(found, Ok(Some(_))));
+            }
+            if is_cached[&sha] {
+                kept.push(missing);
+            }
+        }
+        let count = kept.iter().filter(|missing| !missing.is_overtaken).count() as u32;
+        if table.write_time(self.db.id) * count > REPETITION_TIME_MAX {
+            kept.iter_mut().for_each(|missing| missing.is_overtaken = true);
+        }
+        kept
+    }
+
     /// Copies a script to its shard, and returns the reply to another call. `None` if that call would be out of order.
     async fn retry_script(&self, table: &Arc<RoutingTable>, missing: &MissingScript) -> Option<Vec<u8>> {
-        let call = Records::new(&self.texts[missing.part]).nth(missing.record)?.ok()?;
+        let call = self.call_of(missing)?;
         let PartRoute { link, logged, .. } = self.parts[missing.part];
         let database = self.db.id;
         let link = meridian_router::home_link(table, database, &call)
@@ -123,6 +157,7 @@ impl ReadBatch {
     /// Retries the calls whose scripts can be copied from other shards.
     pub(super) async fn retry_scripts(self: Arc<Self>, table: Arc<RoutingTable>, all: Vec<MissingScript>) {
         let mut retried = Vec::new();
+        let all = meridian_router::with_deadline(self.deadline(), self.worth_repeating(&table, all)).await;
         for missing in all {
             let reply =
                 meridian_router::with_deadline(self.deadline(), self.retry_script(&table, &missing)).await;
