@@ -165,8 +165,7 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     await api("DELETE", "databases/shop");
 
     const tab = await open(t, devToken, "backups");
-    await field(tab, "Restore a database").selectOption("shop");
-    await follow(row(field(tab, "Backups"), "Manual"), "Restore this");
+    await field(row(field(tab, "Backups"), "Manual").first(), "Restore a database").selectOption("shop");
     await button(tab, "Restore…").click();
     await submit(tab, "Restore", { "Name of the new database": "shop" });
     await eventually(async () => assert.equal(await current.run("GET", "first"), "1"));
