@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use meridian_router::ShardPosition;
 use meridian_rt::clock::{rfc3339, wall_ms};
-use meridian_topology::{ClusterMap, Creation, Database, DatabaseId, Dependent, Token, UserChange};
+use meridian_topology::{ClusterMap, Creation, Database, DatabaseId, Token, UserChange};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -200,11 +200,9 @@ pub struct SavedUser {
     has_explicit_rights: bool,
 }
 
-/// A database without the tokens that end with their creator. A restore would free them from it, so no copy has them.
+/// A database with only its [lasting users](ClusterMap::lasting_users).
 pub(crate) fn without_dependents(map: &ClusterMap, id: DatabaseId, database: &Database) -> Database {
-    let mut lasting = database.clone();
-    lasting.users.retain(|name, _| !map.dependents.contains_key(&Dependent::User(id, name.clone())));
-    lasting
+    Database { users: map.lasting_users(id, database), ..database.clone() }
 }
 
 impl SavedUser {
@@ -339,7 +337,8 @@ mod tests {
         let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
         let user = User { made: 3, revision: 4, rules: Vec::new(), token: Token::default() };
         database.users = [b"app", b"web"].map(|name| (name.to_vec(), user.clone())).into();
-        let dependents = [(Dependent::User(DatabaseId(1), b"web".to_vec()), Vec::new())].into();
+        let dependents =
+            [(meridian_topology::Dependent::User(DatabaseId(1), b"web".to_vec()), Vec::new())].into();
         let map = ClusterMap { dependents, ..ClusterMap::default() };
         assert!(without_dependents(&map, DatabaseId(1), &database).users.keys().eq([b"app"]));
     }

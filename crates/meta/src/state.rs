@@ -261,11 +261,6 @@ impl MetaState {
         attempt.into_iter().try_for_each(|attempt| self.map.check_attempt(attempt))?;
         let before = self.map.clone();
         let time_ms = self.time_ms.max(command.time_ms);
-        if let Kind::ChangeUsers(command) = &mut kind
-            && attempt.is_none()
-        {
-            authors::record_creator(command, authors);
-        }
         self.fit_to_format(&mut kind, time_ms);
         let dependents = if authors.is_empty() { Vec::new() } else { authors::dependents(&kind) };
         let node = match kind {
@@ -281,6 +276,10 @@ impl MetaState {
             Kind::ChangeJob(change) => {
                 let invalid = |_| CommandRejection::Invalid("the change of the job is invalid");
                 self.map.change_job(change.try_into().map_err(invalid)?, command.time_ms)?;
+                None
+            }
+            Kind::ChangeUsers(change) => {
+                self.change_users(change, authors)?;
                 None
             }
             Kind::CreateDatabase(create) => {
@@ -344,13 +343,10 @@ impl MetaState {
             | Kind::CreateDatabase(_)
             | Kind::ChangeBackups(_)
             | Kind::ChangeJob(_)
+            | Kind::ChangeUsers(_)
             | Kind::ChangeLiveMigration(_) => {}
             Kind::PlaceReplicas(command) => self.place_replicas(&command)?,
             Kind::RecordGroups(command) => self.record_groups(&command)?,
-            Kind::ChangeUsers(command) => {
-                let changes = command.changes.into_iter().map(Into::into).collect();
-                self.map.change_users(DatabaseId(command.database), changes)?;
-            }
             Kind::RaiseFormat(command) => self.raise_format(command)?,
             Kind::SetNodeState(command) => self.set_node_state(&command)?,
             Kind::RemoveNode(command) => self.remove_node(NodeId(command.node))?,

@@ -3,7 +3,7 @@
 //! The process that admits a request may have an old map, and the request may be slow. So a change names its *authors*, and
 //! the meta group checks them in the same log entry that makes the change.
 
-use crate::{ClusterMap, DatabaseId, JobChange, JobId, Token};
+use crate::{ClusterMap, Database, DatabaseId, JobChange, JobId, Token, UserTable};
 
 /// A credential that has asked for a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,6 +108,21 @@ impl ClusterMap {
         grants_user
             || new.tokens.iter().any(|(name, one)| lasts(&one.token) && old.tokens.get(name) != Some(one))
             || old.revoked.keys().any(|key| !new.revoked.contains_key(key))
+    }
+
+    /// The users of a database without its dependents and those that they have created. A restore would free them from
+    /// their authors, so no copy has them.
+    pub fn lasting_users(&self, id: DatabaseId, database: &Database) -> UserTable {
+        let mut users = database.users.clone();
+        for dependent in self.dependents.keys() {
+            if let Dependent::User(own, name) = dependent
+                && *own == id
+            {
+                let created = database.users_created_by(name);
+                users.retain(|other, _| other != name && !created.contains(other));
+            }
+        }
+        users
     }
 
     /// Ends the dependents of revoked authors, and forgets the dependents that have ended otherwise. An author's expiry ends

@@ -277,11 +277,7 @@ impl ClusterMap {
         if id == DatabaseId::DEFAULT {
             return Err(ChangeDatabaseError::Default);
         }
-        // Those that end with their creators would be free of them after a restore.
-        let is_lasting =
-            |name: &[u8]| !self.dependents.contains_key(&crate::Dependent::User(id, name.to_vec()));
-        let mut users = self.databases[&id].users.clone();
-        users.retain(|name, _| is_lasting(name));
+        let users = self.lasting_users(id, &self.databases[&id]);
         let last_users = self.format.has(crate::Feature::Revocations).then_some(users);
         self.databases.update(id, |database| {
             database.dropped = true;

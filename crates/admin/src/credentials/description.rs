@@ -104,7 +104,8 @@ pub struct NewToken {
     label: String,
     #[schemars(with = "u64")]
     expires_in_seconds: Option<u64>,
-    /// The credential is revoked together with the one that creates it, and expires no later.
+    /// The credential is revoked together with the one that creates it, and expires no later. Without it, that holds only
+    /// for one that a token of `default` creates for `default`.
     #[serde(deserialize_with = "json_body::or_default")]
     pub ends_with_creator: bool,
 }

@@ -315,17 +315,32 @@ fn a_changed_user_must_be_checked_again() {
 }
 
 #[test]
-fn the_successor_of_a_token_and_a_restored_user_do_not_end_with_their_author() {
+fn a_token_that_revokes_its_creator_succeeds_it() {
     let mut world = ClusterModel::new(&[0]);
     world.set_user("old", 1);
-    let author = world.user_as_author("old").unwrap();
-    let restored =
-        UserChange { token: Token { created_ms: Some(1), ..Token::default() }, ..new_user("restored") };
-    world.apply_for(&author, of_users(vec![restored, new_user("child")])).unwrap();
+    let old = world.user_as_author("old").unwrap();
+    world.apply_for(&old, of_users(vec![new_user("child"), new_user("successor")])).unwrap();
     let removal = UserChange::removal(b"old", &world.user("old").unwrap());
-    world.apply_for(&author, of_users(vec![new_user("successor"), removal])).unwrap();
-    let remain = ["old", "child", "restored", "successor"].map(|name| world.user(name).is_some());
-    assert_eq!(remain, [false, false, true, true]);
+    let successor = world.user_as_author("successor").unwrap();
+    world.apply_for(&successor, of_users(vec![UserChange { revision: 1, ..removal.clone() }])).unwrap_err();
+    world.apply_for(&successor, of_users(vec![removal])).unwrap();
+    assert_eq!(["old", "child", "successor"].map(|name| world.user(name).is_some()), [false, false, true]);
+}
+
+#[test]
+fn the_users_of_a_dependent_token_do_not_last() {
+    let (mut world, author) = with_expiring_token();
+    world
+        .apply_for(&author, world.authored(AuthoredChange::User { lifetime: Some(500), is_dependent: true }))
+        .unwrap();
+    let database = &world.map().databases[&DatabaseId::DEFAULT];
+    let name = String::from_utf8(database.users.keys().next().unwrap().clone()).unwrap();
+    let child = UserChange { token: world.token(Some(100)), ..new_user("child") };
+    world.apply_for(&world.user_as_author(&name).unwrap(), of_users(vec![child])).unwrap();
+    world.set_user("other", 1);
+    let lasting =
+        world.map().lasting_users(DatabaseId::DEFAULT, &world.map().databases[&DatabaseId::DEFAULT]);
+    assert!(lasting.keys().eq([b"other"]));
 }
 
 #[test]

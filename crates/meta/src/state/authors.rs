@@ -1,7 +1,9 @@
 //! Checks the authors of a command, and records the tokens and jobs that end with them. Since format 6.
 
 use meridian_proto::meta::{self, change_job::Change as JobChange, command::Kind};
-use meridian_topology::{Author, AuthorError, DEFAULT_USER, DatabaseId, Dependent, JobId};
+use meridian_topology::{
+    Author, AuthorError, DEFAULT_USER, DatabaseId, Dependent, Feature, JobId, UserChange,
+};
 
 use super::{CommandRejection, MetaState, UsageLedger, requests::RecentRequests};
 
@@ -35,6 +37,44 @@ impl MetaState {
         }
     }
 
+    /// Changes users on behalf of `authors`. New ones end with an author of their own database, unless that is `default`.
+    ///
+    /// # Errors
+    /// As [`ClusterMap::change_users`](meridian_topology::ClusterMap::change_users).
+    pub(super) fn change_users(
+        &mut self,
+        command: meta::ChangeUsers,
+        authors: &[Author],
+    ) -> Result<(), CommandRejection> {
+        let id = DatabaseId(command.database);
+        let mut changes: Vec<UserChange> = command.changes.into_iter().map(Into::into).collect();
+        let author = authors.iter().find_map(|author| match author {
+            Author::User { database, name, .. } if *database == id && name != DEFAULT_USER => Some(name),
+            _ => None,
+        });
+        let Some(author) = author.filter(|_| self.map.format.has(Feature::UserOrigins)) else {
+            return Ok(self.map.change_users(id, changes)?);
+        };
+        for change in changes.iter_mut().filter(|change| change.revision == 0) {
+            change.token.creator.clone_from(author);
+        }
+        let mut map = self.map.clone();
+        // An administrator's new token that revokes the old one is its successor. A tenant's user must not escape that way.
+        if id == DatabaseId::DEFAULT {
+            map.databases.update(id, |database| {
+                let mut removed = changes.iter().filter(|change| change.rules.is_none());
+                if removed.any(|change| database.users_created_by(&change.name).contains(author))
+                    && let Some(successor) = database.users.get_mut(author)
+                {
+                    successor.token.creator.clear();
+                }
+            });
+        }
+        map.change_users(id, changes)?;
+        self.map = map;
+        Ok(())
+    }
+
     /// Binds a job to the current revisions of its authors, after a command of that job. A restore may bring back the user
     /// that has asked for it, and must not cancel itself with that.
     pub(super) fn follow_authors_of(&mut self, job: JobId) {
@@ -59,26 +99,6 @@ impl MetaState {
             ..*self
         };
         trial.apply_authorized(command.clone(), &[]).is_ok() && trial.map.grants_beyond(&self.map, limit_ms)
-    }
-}
-
-/// Records the author as the creator of the new users of its own database, which then end with it. `default` never ends.
-pub(super) fn record_creator(command: &mut meta::ChangeUsers, authors: &[Author]) {
-    let own = authors.iter().find_map(|author| match author {
-        Author::User { database, name, .. } if database.0 == command.database => Some(name),
-        _ => None,
-    });
-    let Some(creator) = own.filter(|name| *name != DEFAULT_USER) else { return };
-    // A rotation ends its own author, whose successors must stay.
-    if command.changes.iter().any(|change| change.name == creator[..]) {
-        return;
-    }
-    for change in command.changes.iter_mut().filter(|change| change.revision == 0 && !change.remove) {
-        let token = change.token.get_or_insert_default();
-        // A restored user has its time of creation, and its own creator.
-        if token.created_ms.is_none() {
-            token.creator = creator.clone().into();
-        }
     }
 }
 

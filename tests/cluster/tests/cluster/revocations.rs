@@ -141,6 +141,8 @@ fn the_users_of_a_token_end_with_it(cluster: &mut Cluster) -> Result<()> {
     };
     let mut child = create(&mut leaked.client(cluster, 0)?, "child")?;
     let mut grandchild = create(&mut child, "grandchild")?;
+    let mut nameless = create(&mut child, "")?;
+    refused(&nameless.call(&["ACL", "SETUSER", "orphan"]), "NOPERM")?;
     let mut kept = create(&mut other.client(cluster, 0)?, "kept")?;
     let labelled = db(cluster, &["token", "create", "shop", "--label", "web"])?;
     let mut web = cluster.client(0)?;

@@ -1861,7 +1861,10 @@ export interface components {
         NewToken: {
             /** @description A credential of `default` administers the whole cluster. */
             admin?: boolean;
-            /** @description The credential is revoked together with the one that creates it, and expires no later. */
+            /**
+             * @description The credential is revoked together with the one that creates it, and expires no later. Without it, that holds only
+             *     for one that a token of `default` creates for `default`.
+             */
             ends_with_creator?: boolean;
             expires_in_seconds?: number;
             label?: string;

@@ -19,6 +19,9 @@ const OUTLIVES: ReplyError = ReplyError::new(
     "NOPERM a token with an expiry cannot create users or change passwords, because they would outlive it",
 );
 
+/// The map names a user's creator, and an empty name stands for none.
+const NAMELESS: ReplyError = ReplyError::new("NOPERM a user with an empty name cannot create users");
+
 /// The client that asks for a change of users, and its command.
 pub(crate) struct Requester {
     login: Login,
@@ -63,6 +66,11 @@ pub(crate) async fn change<T>(
         let account = requester.account(&accounts)?;
         if account.expires && edits.iter().any(|(_, user)| user.is_some()) {
             return Err(OUTLIVES);
+        }
+        if account.name.is_empty()
+            && edits.iter().any(|(name, user)| user.is_some() && accounts.get(name).is_none())
+        {
+            return Err(NAMELESS);
         }
         edits.iter().try_for_each(|(_, user)| check_reads(user.as_ref()))?;
         let changes: Vec<UserChange> = edits
