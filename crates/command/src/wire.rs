@@ -211,6 +211,14 @@ pub fn has_idempotency_key(batch: &[u8]) -> bool {
     commands(batch).any(|command| command == EngineCommand::ExecuteOnce)
 }
 
+/// Whether a record of a batch is a transaction with an idempotency key. Only a program can run such a batch.
+pub fn has_keyed_transaction(batch: &[u8]) -> bool {
+    has_idempotency_key(batch)
+        && Records::new(batch)
+            .flatten()
+            .any(|record| without_key(record).head.command == EngineCommand::ExecuteAll)
+}
+
 /// Whether a record of a batch is a script, with or without an idempotency key.
 pub fn has_script(batch: &[u8]) -> bool {
     let is_script = |command: EngineCommand| command.spec().route == Route::Script;

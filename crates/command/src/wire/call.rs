@@ -52,12 +52,24 @@ impl<'a> Record<'a> {
     }
 
     /// The records nested in a transaction, otherwise the record itself; each without its idempotency wrapper.
+    /// A transaction with an idempotency key stays whole in a batch, and is unpacked too.
     pub fn inner(&self) -> impl Iterator<Item = Record<'a>> {
-        let whole = without_key(self.clone());
-        let records = has_inner_records(whole.head.command).then(|| whole.parts.get(1).copied());
-        let inner = records.flatten().into_iter().flat_map(Records::new).flatten().map(without_key);
-        let itself = records.is_none().then_some(whole);
+        let (itself, records) = self.clone().unpack();
+        let inner = Records::new(records).flatten().flat_map(|record| {
+            let (itself, records) = record.unpack();
+            itself.into_iter().chain(Records::new(records).flatten())
+        });
         itself.into_iter().chain(inner)
+    }
+
+    /// The record without its idempotency wrapper, or else the records that it wraps.
+    fn unpack(self) -> (Option<Record<'a>>, &'a [u8]) {
+        let whole = without_key(self);
+        if has_inner_records(whole.head.command) {
+            (None, whole.parts.get(1).copied().unwrap_or_default())
+        } else {
+            (Some(whole), &[])
+        }
     }
 
     /// The keys that the record names. For a transaction, these are the keys of its commands, not the watched keys.

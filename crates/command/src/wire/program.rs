@@ -19,6 +19,7 @@ const ONE_SCAN: u64 = 4;
 const IS_BATCH: u64 = 1;
 const SCANS_RANGES: u64 = 2;
 const IS_LONG: u64 = 4;
+const FRAMES_REPLIES: u64 = 8;
 
 /// The keys that a program may use, in all numbered databases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,6 +75,8 @@ pub struct RunHead {
     pub is_batch: bool,
     /// The batch does not end early for a blocked client, like a [long one](super::PrepareKind::LongBatch).
     pub is_long: bool,
+    /// Each reply of the batch is a bulk string, which begins with the report of its scripts. From format 8 on.
+    pub frames_replies: bool,
     /// The coordinator knows [`KeySelection::scans`].
     pub scans_ranges: bool,
     /// The shard that runs it.
@@ -211,7 +214,8 @@ impl RunHead {
         self.id.put(&mut out);
         let flags = u64::from(self.is_batch) * IS_BATCH
             + u64::from(self.scans_ranges) * SCANS_RANGES
-            + u64::from(self.is_long) * IS_LONG;
+            + u64::from(self.is_long) * IS_LONG
+            + u64::from(self.frames_replies) * FRAMES_REPLIES;
         put(&mut out, [self.time_ms, self.fill, flags, self.home.0.into()]);
         put(&mut out, self.slots.iter().flat_map(|(last, shard)| [*last, shard.0.into()]));
         out
@@ -230,6 +234,7 @@ impl RunHead {
             fill,
             is_batch: flags & IS_BATCH != 0,
             is_long: flags & IS_LONG != 0,
+            frames_replies: flags & FRAMES_REPLIES != 0,
             scans_ranges: flags & SCANS_RANGES != 0,
             home,
             slots: take_all(rest, |rest| Some((take(rest)?, take_shard(rest)?)))?,
@@ -284,6 +289,7 @@ mod tests {
         let head = RunHead {
             is_batch: true,
             is_long: true,
+            frames_replies: true,
             scans_ranges: true,
             id,
             time_ms: 4,

@@ -36,6 +36,10 @@ pub(crate) struct ProgramBatch {
     pub(crate) awaited: BTreeSet<Vec<u8>>,
     /// Whether a call may have written one of them.
     pub(crate) wakes: bool,
+    /// See [`RunHead::frames_replies`](meridian_command::wire::RunHead::frames_replies).
+    pub(crate) frames_replies: bool,
+    /// Whether it has begun, so that any further transaction is one of its requests.
+    pub(crate) has_begun: bool,
 }
 
 impl ProgramBatch {

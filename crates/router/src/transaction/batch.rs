@@ -76,16 +76,16 @@ pub(crate) fn may_join(record: &Record<'_>) -> bool {
             route => route == Route::Script,
         }
     };
-    match record.head.command {
-        EngineCommand::ExecuteOnce => {
-            let inner = wire::without_key(record.clone());
-            !inner.head.command.spec().is_internal() && names_its_keys(inner)
-        }
+    let command = match record.head.command {
+        EngineCommand::ExecuteOnce => wire::without_key(record.clone()).head.command,
+        command => command,
+    };
+    match command {
         EngineCommand::ExecuteAll => {
             record.conditions().is_some_and(|watched| watched.is_empty())
                 && record.inner().all(names_its_keys)
         }
-        command => !command.spec().is_internal() && names_its_keys(record.clone()),
+        _ => !command.spec().is_internal() && names_its_keys(wire::without_key(record.clone())),
     }
 }
 
@@ -218,7 +218,7 @@ impl Router {
         let prepares_scripts = source == BatchSource::Pipeline
             && coordinator.table.format().has(Feature::PreparedScripts)
             && self.caches_of(database).is_none();
-        let mut is_program = !prepares_scripts && has_script(records);
+        let mut is_program = !prepares_scripts && has_script(records) || wire::has_keyed_transaction(records);
         let one_by_one = coordinator.table.write_time(database) * wire::commands(records).count() as u32;
         coordinator.is_long_batch =
             one_by_one > ONE_BY_ONE_TIME_MAX && coordinator.table.format().has(Feature::LongBatches);
@@ -241,6 +241,12 @@ impl Router {
                 Ok(None) => is_program = true,
                 Err(Setback::Failed(error))
                     if error == ReplyError::TRANSACTION_OVER_SHARDS && !is_program =>
+                {
+                    is_program = true;
+                }
+                // Only a program can refuse a command with a key on all its shards, and run the others.
+                Err(Setback::Failed(error))
+                    if has_keys && !is_program && full_shards.is_empty() && error.code() == "OOM" =>
                 {
                     is_program = true;
                 }

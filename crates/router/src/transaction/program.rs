@@ -70,7 +70,7 @@ impl Coordinator<'_> {
     ///
     /// # Errors
     /// [`Setback::Failed`] if any might behave otherwise alone. They share a budget, and before format 7 any error
-    /// may come from it. A script's report cannot be told apart from those of the others.
+    /// may come from it. Before format 8, a script's report cannot be told apart from those of the others.
     pub(super) async fn run_together(&mut self, batch: &BatchCommands) -> Result<Vec<u8>, Setback> {
         let records = &batch.records[..];
         let db_index = Records::new(records).flatten().next().map_or(0, |first| first.head.db_index);
@@ -89,7 +89,10 @@ impl Coordinator<'_> {
         let parsed = elements(&reply).ok_or(Setback::Failed(NOT_TOGETHER))?;
         let executed = parsed.left();
         let has_own_errors = self.table.format().has(Feature::AtomicStops);
-        for one in parsed {
+        for mut one in parsed {
+            if self.frames_replies() {
+                one = content_of_bulk(one).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+            }
             if ReplyError::from_reply(one).is_some_and(|error| !has_own_errors || !batch.may_keep(&error)) {
                 return Err(Setback::Failed(NOT_TOGETHER));
             }
@@ -103,6 +106,10 @@ impl Coordinator<'_> {
             return Err(Setback::Failed(NOT_TOGETHER));
         }
         self.commit_writes(writes).await.map(|()| replies)
+    }
+
+    fn frames_replies(&self) -> bool {
+        self.table.format().has(Feature::IdempotentBatches)
     }
 
     /// Runs a program until it has had all its inputs, and keeps their locks. Nothing is written yet.
@@ -121,6 +128,7 @@ impl Coordinator<'_> {
             fill: 0,
             is_batch,
             is_long: self.is_long_batch,
+            frames_replies: is_batch && self.frames_replies(),
             scans_ranges: table.format().has(Feature::BoundedPrograms),
             home: home.shard(),
             slots: table.slot_ends(self.database),
@@ -322,6 +330,11 @@ impl Coordinator<'_> {
             None => Err(ReplyError::from_reply(reply).unwrap_or(ReplyError::INTERNAL_MALFORMED)),
         }
     }
+}
+
+fn content_of_bulk(reply: &[u8]) -> Option<&[u8]> {
+    let start = reply.iter().position(|byte| *byte == b'\n')? + 1;
+    reply[start..].strip_suffix(b"\r\n")
 }
 
 /// The share that locks a shard's part of a selection. `access` is the command that names its keys.

@@ -8,7 +8,7 @@ use meridian_command::{
 };
 use meridian_topology::{DatabaseId, ShardId};
 
-use crate::RoutingTable;
+use crate::{RoutingTable, plan::link_of};
 
 /// The states of shards that refuse commands whatever their keys hold.
 #[derive(Debug, Default)]
@@ -50,12 +50,24 @@ impl Refusals {
         }
         let error = request
             .inner()
-            .filter(|call| call.head.command.spec().flags.contains(Flags::DENYOOM))
-            .flat_map(|call| call.keys())
+            .flat_map(|call| growing_keys(&call, table, database))
             .find_map(|key| self.full.get(&table.link(table.owner_of_key(database, key)?).shard()))?;
         if request.head.command == EngineCommand::ExecuteAll {
             return Some(error.aborting_transaction());
         }
         Some(error.clone())
+    }
+}
+
+/// The keys of a command whose shards must have free memory.
+fn growing_keys<'a>(call: &Record<'a>, table: &RoutingTable, database: DatabaseId) -> Vec<&'a [u8]> {
+    use EngineCommand as C;
+    match call.head.command {
+        // On one shard they add no data.
+        C::Rename | C::Renamenx | C::Smove if link_of(call, table, database).is_none() => {
+            call.keys().into_iter().skip(1).collect()
+        }
+        command if command.spec().flags.contains(Flags::DENYOOM) => call.keys(),
+        _ => Vec::new(),
     }
 }

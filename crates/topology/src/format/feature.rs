@@ -260,7 +260,7 @@ features! {
     ScriptReceivers = 8,
     /// Leaders obey the setting `quorum_reads`; in older formats a node may run that ignores it.
     QuorumReads = 8,
-    /// The commands of a batch over shards may have idempotency keys.
+    /// The requests of a batch over shards may have idempotency keys, and a program frames their replies.
     IdempotentBatches = 8,
     /// A prepare may hold up only the writes of a whole database.
     WritePauses = 8,

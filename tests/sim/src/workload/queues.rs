@@ -36,7 +36,13 @@ pub(crate) async fn idempotent(mut client: Client) {
         let increment = |name: &str| {
             let command = if name == names[0] && has_script {
                 // Its second key may be on another shard, which makes the pipeline a program.
-                call(["EVAL", "return redis.call('INCR', KEYS[1])", "2", name, &format!("{name}-beside")])
+                call([
+                    "EVAL",
+                    "redis.pcall('NONE') return redis.call('INCR', KEYS[1])",
+                    "2",
+                    name,
+                    &format!("{name}-beside"),
+                ])
             } else {
                 call(["INCR", name])
             };

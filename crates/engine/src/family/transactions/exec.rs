@@ -1,5 +1,7 @@
 //! Executes a transaction on a shard. The whole transaction is a single command in the log.
 
+use std::mem;
+
 use meridian_command::{
     Args, EngineCommand, Flags, ReplyError, ReplyWriter, Stop,
     acl::ScriptReport,
@@ -30,11 +32,35 @@ fn abort_if_refused(meter: &Meter, error: ReplyError, tell: impl FnOnce(ScriptRe
     error.aborting_transaction()
 }
 
+/// What an `EXECUTE-ALL` stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Transaction,
+    /// The requests of a program that need not be atomic together.
+    Batch,
+    /// The same, with [framed replies](meridian_command::wire::RunHead::frames_replies).
+    FramedBatch,
+}
+
+impl Role {
+    /// The role of one that begins in a program.
+    fn begin(writer: &mut Writer<'_>) -> Role {
+        let batch = writer.transactions().program.as_mut().and_then(|program| program.batch.as_mut());
+        let Some(batch) = batch else { return Role::Transaction };
+        if mem::replace(&mut batch.has_begun, true) {
+            Role::Transaction
+        } else if batch.frames_replies {
+            Role::FramedBatch
+        } else {
+            Role::Batch
+        }
+    }
+}
+
 fn execute_if_unchanged(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let conditions = conditions(&args[0])?;
-    let is_batch = writer.is_scratch()
-        && writer.transactions().program.as_ref().is_some_and(|program| program.batch.is_some());
-    let queued = if is_batch { Queued::check_batch(&args[1]) } else { Queued::check(&args[1]) }?;
+    let role = if writer.is_scratch() { Role::begin(writer) } else { Role::Transaction };
+    let queued = Queued::of(&args[1], role != Role::Transaction)?;
     let refused = writer.is_full() && queued.needs_memory;
     // The conditions of a program were checked with its locks.
     let holds = writer.is_scratch() || conditions_hold(writer, &conditions);
@@ -53,7 +79,7 @@ fn execute_if_unchanged(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Rep
         let header = reply.position();
         reply.array(queued.count);
         trial::if_wanted(writer, queued.may_write, |writer| {
-            writer.without_blocking(|writer| execute_each(writer, &args[1], header, reply))
+            writer.without_blocking(|writer| execute_each(writer, &args[1], role, header, reply))
         })
     });
     if is_tried && !writer.waits_for_lock() {
@@ -66,6 +92,7 @@ fn execute_if_unchanged(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Rep
 fn execute_each(
     writer: &mut Writer<'_>,
     records: &[u8],
+    role: Role,
     header: usize,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
@@ -75,12 +102,22 @@ fn execute_each(
         one.clear();
         nested(writer, &record, &mut one);
         // A transaction that only reads has no trial.
-        let refusal = || writer.meter().refusal().filter(|_| !writer.is_scratch());
+        let refusal =
+            || writer.meter().refusal().filter(|_| !writer.is_scratch() || role == Role::FramedBatch);
         if let Some(reason) = writer.trial_stop().or_else(|| Some(refusal()?.1)) {
             return Err(reason);
         }
-        reply.raw(&one);
-        if writer.is_scratch() && ends_batch(writer, &wire::without_key(record)) {
+        if role == Role::FramedBatch {
+            if let Some(report) = writer.take_script_report() {
+                one.splice(..0, report.encode());
+            }
+            reply.bulk(&one);
+        } else {
+            reply.raw(&one);
+        }
+        // The calls of a transaction in a batch are noted too.
+        if writer.is_scratch() && ends_batch(writer, &wire::without_key(record)) && role != Role::Transaction
+        {
             let replies = reply.since(first).to_vec();
             reply.rewind(header);
             reply.array(count);
@@ -175,7 +212,8 @@ impl Queued {
             let record = record.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
             let has_key = admits_keys && wire::Once::of(&record).is_some();
             let record = if has_key { wire::without_key(record) } else { record };
-            if record.head.command.spec().is_internal() {
+            let is_transaction = has_key && record.head.command == EngineCommand::ExecuteAll;
+            if record.head.command.spec().is_internal() && !is_transaction {
                 return Err(ReplyError::INTERNAL_MALFORMED);
             }
             queued.count += 1;

@@ -206,6 +206,9 @@ fn try_records(
     if !prepare.manner.is_trial && wire::has_script(&args[1]) {
         return Err(ReplyError::INTERNAL_MALFORMED);
     }
+    if wire::has_keyed_transaction(&args[1]) {
+        return Err(ReplyError::INTERNAL_MALFORMED);
+    }
     if repeats_idempotency_key(&args[1]) {
         return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
     }

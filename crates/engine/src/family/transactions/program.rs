@@ -268,7 +268,11 @@ fn run_on(
         load(reader, &mut scratch, own, head)?;
     }
     let mut remote_keys = RemoteKeys::new(head);
-    let mut batch = ProgramBatch { awaited: awaited(reader, head, given).cloned().collect(), wakes: false };
+    let mut batch = ProgramBatch {
+        awaited: awaited(reader, head, given).cloned().collect(),
+        frames_replies: head.frames_replies,
+        ..ProgramBatch::default()
+    };
     let mut scanned = ScannedKeys::default();
     let mut own_inputs = Vec::new();
     fetch_names(reader, given, &mut own_inputs)?;

@@ -140,17 +140,40 @@ fn a_pipeline_to_a_full_database_gets_its_refusals_and_no_timeout() -> Result<()
         ensure!(refused > DEPTH / 5, "{refused}");
     }
     ensure!(client.pipeline(&earlier)? == earlier_replies, "a full shard replays its replies");
+    let keyed = (0..DEPTH)
+        .flat_map(|n| [format!("CLIENT IDEMPOTENCY both:{n}"), format!("MSET {{full}}:{n} x both:{n} y")]);
+    let renames = (0..DEPTH).map(|n| format!("RENAME early:{n} {{full}}:{n}"));
+    for reply in client.pipeline(&commands_of(keyed.chain(renames)))? {
+        ensure!(reply.as_str() == Some("OK") || format!("{reply:?}").contains("OOM"), "{reply:?}");
+    }
+    ensure!(client.call(&["KEYS", "both:*"])? == Value::Array(Vec::new()));
     Ok(())
 }
 
 #[test]
-fn a_pipeline_of_unknown_scripts_over_shards_gets_no_timeout() -> Result<()> {
+fn pipelines_of_unknown_scripts_caught_errors_and_transactions_with_keys_get_no_timeout() -> Result<()> {
     let dev = Dev::start(&["--regions", "a,b,c", "--wan", "a:b=90ms,a:c=90ms,b:c=90ms"])?;
     dev.ask(&["db", "create", "shop", "--survive", "region", "--spread", "3"])?;
     let mut client = dev.client_in(0, &dev.variable("shop", "REDIS_URL")?)?;
     let calls = (0..DEPTH).map(|n| format!("EVALSHA {} 2 one:{n} two:{n}", "a".repeat(40)));
     for reply in client.pipeline(&commands_of(calls))? {
         ensure!(format!("{reply:?}").contains("NOSCRIPT"), "{reply:?}");
+    }
+
+    let script = "redis.pcall('nothing')return(redis.call('incr',KEYS[1]))";
+    let catching = commands_of((0..DEPTH).map(|n| format!("EVAL {script} 2 one:{n} two:{n}")));
+    ensure!(client.pipeline(&catching)? == vec![Value::Integer(1); DEPTH]);
+
+    let transactions = commands_of((0..DEPTH).flat_map(|n| {
+        let second = if n % 2 == 0 { format!("INCR two:{n}") } else { counting_script(n, 1) };
+        [format!("CLIENT IDEMPOTENCY {n}"), "MULTI".into(), format!("INCR one:{n}"), second, "EXEC".into()]
+    }));
+    let first = client.pipeline(&transactions)?;
+    let counted = Value::Array(vec![Value::Integer(2), Value::Integer(1)]);
+    ensure!(first.chunks(5).all(|replies| replies[4] == counted), "{first:?}");
+    ensure!(client.pipeline(&transactions)? == first);
+    for (one, replies) in transactions.chunks(5).zip(first.chunks(5)).take(8) {
+        ensure!(client.pipeline(one)? == replies, "{one:?}");
     }
     Ok(())
 }

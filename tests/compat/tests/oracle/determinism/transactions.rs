@@ -200,6 +200,7 @@ impl Coordinator {
             fill: 0,
             is_batch: false,
             is_long: false,
+            frames_replies: false,
             scans_ranges: false,
             home: SHARDS[0],
             slots,
