@@ -255,8 +255,11 @@ test("a deletion by pattern that is stopped says how far it has come", async (t)
 test("keys in other numbered databases are not taken for none", async (t) => {
   const { page, run } = await browse(t, "numbered");
   await run("EVAL", "redis.call('SELECT', 1) redis.call('MSET', 'a', 1, 'b', 2, 'c', 3)", 0);
-  await page.reload();
-  await sees(page, "Number 1 has 3 keys");
+  // INFO has the last report of a node that is slow to answer.
+  await eventually(async () => {
+    await page.reload();
+    await page.getByText("Number 1 has 3 keys").waitFor({ timeout: 5000 });
+  });
   await sees(page, "The numbered database 0 is empty");
 });
 
