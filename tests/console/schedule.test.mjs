@@ -154,22 +154,22 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
   });
 
   await t.test("the backup of a dropped database revives no token that was revoked since", async () => {
-    const shop = await createDatabase("shop");
-    await shop.run("SET", "first", "1");
-    const { id } = await api("POST", "backups", { databases: ["shop"] });
+    const returning = await createDatabase("returning");
+    await returning.run("SET", "first", "1");
+    const { id } = await api("POST", "backups", { databases: ["returning"] });
     await eventually(async () => assert.equal((await api("GET", `jobs/${id}`)).state, "done"));
-    for (const token of await api("GET", "databases/shop/tokens")) {
-      await api("DELETE", `databases/shop/tokens/${token.id}`);
+    for (const token of await api("GET", "databases/returning/tokens")) {
+      await api("DELETE", `databases/returning/tokens/${token.id}`);
     }
-    const current = client((await api("POST", "databases/shop/tokens", {})).token);
-    await api("DELETE", "databases/shop");
+    const current = client((await api("POST", "databases/returning/tokens", {})).token);
+    await api("DELETE", "databases/returning");
 
     const tab = await open(t, devToken, "backups");
-    await field(row(field(tab, "Backups"), "Manual").first(), "Restore a database").selectOption("shop");
+    await field(row(field(tab, "Backups"), "Manual").first(), "Restore a database").selectOption("returning");
     await button(tab, "Restore…").click();
-    await submit(tab, "Restore", { "Name of the new database": "shop" });
+    await submit(tab, "Restore", { "Name of the new database": "returning" });
     await eventually(async () => assert.equal(await current.run("GET", "first"), "1"));
-    assert.equal((await send(shop.token, "POST", "/", ["GET", "first"])).status, 401);
+    assert.equal((await send(returning.token, "POST", "/", ["GET", "first"])).status, 401);
   });
 
   await t.test("the backups of a schedule that is removed stay listed, and are restored", async () => {
