@@ -15,8 +15,9 @@ const PAUSE_MS = 20;
 
 const [region, stopFile] = process.argv.slice(2);
 
-/** Whether an error is that of a connection to this region's own node, which the test stops. */
-const isDisconnect = (error) => /ECONN|EPIPE|Connection is closed|fetch failed|terminated/.test(`${error}`);
+/** Whether an error is that of a connection to this region's own node, which the test stops, or of the SDK's retry. */
+const isDisconnect = (error) =>
+  /ECONN|EPIPE|Connection is closed|fetch failed|terminated|has sent this request more than once/.test(`${error}`);
 const unlessDisconnect = (error) => assert(isDisconnect(error), error);
 
 function connect() {
