@@ -18,6 +18,8 @@ use crate::{
 
 /// The keys of claims begin with it. No command of a client has this position.
 const CLAIM_PREFIX: [u8; 5] = [u8::MAX, u8::MAX, u8::MAX, u8::MAX, 0];
+/// The first byte of a claim's reply. A stamp might begin like the results of a split command, which a slot move joins.
+const CLAIM_MARK: u8 = 0;
 /// Units of work for a step of a retry.
 const RETRY_WORK: u64 = 500;
 
@@ -45,17 +47,20 @@ impl Claim {
         let key = Claim::key(writer, request);
         let now_ms = writer.time_ms();
         let record = writer.answers().get(&key, now_ms)?;
-        let stamps = record.reply.as_deref()?.as_chunks::<8>().0;
+        let stamps = record.reply.as_deref()?.strip_prefix(&[CLAIM_MARK])?.as_chunks::<8>().0;
         let [retry, refused, stamp_max] = <[[u8; 8]; 3]>::try_from(stamps).ok()?.map(u64::from_le_bytes);
         Some(Claim { retry, refused, stamp_max, until_ms: record.until_ms })
     }
 
-    fn keep(self, writer: &mut Writer<'_>, request: u64) {
+    fn record(self, since_ms: u64) -> IdempotencyRecord {
         let Claim { retry, refused, stamp_max, until_ms } = self;
-        let reply = Some([retry, refused, stamp_max].map(u64::to_le_bytes).concat().into());
-        let since_ms = writer.time_ms();
-        let record =
-            IdempotencyRecord { fingerprint: 0, since_ms, until_ms, protocol: Protocol::Resp2, reply };
+        let stamps = [retry, refused, stamp_max].map(u64::to_le_bytes);
+        let reply = Some([&[CLAIM_MARK], stamps.as_flattened()].concat().into());
+        IdempotencyRecord { fingerprint: 0, since_ms, until_ms, protocol: Protocol::Resp2, reply }
+    }
+
+    fn keep(self, writer: &mut Writer<'_>, request: u64) {
+        let record = self.record(writer.time_ms());
         writer.keep_answer(Claim::key(writer, request), record);
     }
 }
@@ -118,4 +123,22 @@ pub(super) fn records_of(program: &wire::Record<'_>) -> impl Iterator<Item = Vec
         let head = Head { command: EngineCommand::Answer, protocol: Protocol::Resp2, db_index: 0 };
         wire::record_as(head, ExecutionMode { attempt: Some(attempt), ..ExecutionMode::default() }, &[b""])
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::idempotency::IdempotencyRecords;
+
+    #[test]
+    fn a_claim_that_a_slot_move_brings_again_stays_whole_with_any_stamp() {
+        let name = IdempotencyKey::new(1, &CLAIM_PREFIX);
+        for retry in 0..=255 {
+            let record = Claim { retry, refused: 0, stamp_max: u64::MAX, until_ms: 9 }.record(1);
+            let mut records = IdempotencyRecords::default();
+            records.keep(name.clone(), record.clone());
+            records.merge(name.clone(), record.clone(), 1);
+            assert!(records.get(&name, 1) == Some(&record), "{retry}");
+        }
+    }
 }
