@@ -38,7 +38,7 @@ pub(crate) struct ProgramBatch {
     pub(crate) wakes: bool,
     /// See [`RunHead::frames_replies`](meridian_command::wire::RunHead::frames_replies).
     pub(crate) frames_replies: bool,
-    /// Whether it has begun, so that any further transaction is one of its requests.
+    /// Whether the batch has begun, so that any further transaction is one of its requests.
     pub(crate) has_begun: bool,
 }
 

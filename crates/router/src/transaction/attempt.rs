@@ -406,7 +406,7 @@ impl<'a> Coordinator<'a> {
                 {
                     failures.insert(at, NoVotes::Refused(shard, reply));
                 }
-                // The next attempt leaves out what any of them refuses.
+                // All full shards are collected, so that one retry leaves out the requests that they refuse.
                 Err(NoVotes::Error(error))
                     if kind.is_batch() && ReplyError::OUT_OF_MEMORY.is_for_any_limit(error.line()) =>
                 {

@@ -139,7 +139,7 @@ impl BatchCommands {
         match error.code() {
             // The program is as full as its fullest shard. The members of a group all have the same shards.
             "OOM" => is_long || self.requests.is_empty(),
-            // Its shard may have lost a script that another has. Only outside a transaction can the client send it again.
+            // The program's shard may have lost a script that another has. A client can retry only outside a transaction.
             "NOSCRIPT" => is_long && !self.requests.iter().any(is_transaction),
             _ => true,
         }
@@ -244,7 +244,7 @@ impl Router {
                 {
                     is_program = true;
                 }
-                // Only a program can refuse a command with a key on all its shards, and run the others.
+                // Only a program can refuse an MSET with an idempotency key on all its shards, and run the other commands.
                 Err(Setback::Failed(error))
                     if has_keys && !is_program && full_shards.is_empty() && error.code() == "OOM" =>
                 {

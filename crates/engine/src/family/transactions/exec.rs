@@ -32,7 +32,7 @@ fn abort_if_refused(meter: &Meter, error: ReplyError, tell: impl FnOnce(ScriptRe
     error.aborting_transaction()
 }
 
-/// What an `EXECUTE-ALL` stands for.
+/// The kind of an `EXECUTE-ALL` record: a client's transaction, or the batch of a program.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Transaction,
@@ -43,7 +43,7 @@ enum Role {
 }
 
 impl Role {
-    /// The role of one that begins in a program.
+    /// The role of an `EXECUTE-ALL` that begins in a program. Only the outermost is the batch.
     fn begin(writer: &mut Writer<'_>) -> Role {
         let batch = writer.transactions().program.as_mut().and_then(|program| program.batch.as_mut());
         let Some(batch) = batch else { return Role::Transaction };

@@ -15,7 +15,7 @@ use meridian_router::{RoutingTable, ShardCall};
 use super::{PartRoute, PendingReply, ReadBatch};
 use crate::connection::error_line;
 
-/// Calls are repeated one after the other. If their commits would take longer than this, they keep their NOSCRIPT.
+/// Calls that got NOSCRIPT are retried one after the other. If their commits would take longer than this, none is.
 const REPETITION_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Whether any of these concatenated replies may be the shard's `NOSCRIPT` error.
