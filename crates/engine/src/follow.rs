@@ -35,8 +35,11 @@ pub(crate) fn state(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
     Ok(())
 }
 
-/// `FOLLOW head groups records`.
+/// `FOLLOW head groups records`, or `FOLLOW "" "" record` for a [read].
 pub(crate) fn follow(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    if args[0].is_empty() && writer.format().has(Feature::FollowReads) {
+        return read(writer, &args[2], reply);
+    }
     let head = head(writer, &args[0])?;
     let (groups, []) = args[1].as_chunks() else { return Err(ReplyError::INTERNAL_MALFORMED) };
     let groups = groups.iter().map(FollowGroup::decode);
@@ -58,6 +61,23 @@ pub(crate) fn follow(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     reply.integer(state.groups.cast_signed());
     writer.sources().insert(head.source, state);
     outcome
+}
+
+/// Answers a reading command as the source's next command would see the data. Other reads hide the keys and fields whose
+/// time is over, which the source still had at this point of its stream.
+fn read(writer: &mut Writer<'_>, record: &[u8], reply: &mut ReplyWriter<'_>) -> Outcome {
+    if writer.fence().mode != DatabaseMode::Following {
+        return Err(ReplyError::FENCED);
+    }
+    let call = Records::new(record).next().and_then(Result::ok).filter(|call| {
+        let spec = call.head.command.spec();
+        !spec.is_write() && !spec.is_internal() && spec.route != Route::Script
+    });
+    let call = call.ok_or(ReplyError::INTERNAL_MALFORMED)?;
+    let mut answer = Vec::new();
+    writer.following(|writer| nested(writer, &call, &mut answer));
+    reply.raw(&answer);
+    Ok(())
 }
 
 fn head<'a>(writer: &Writer<'_>, bytes: &'a [u8]) -> Result<FollowHead<'a>, ReplyError> {

@@ -278,6 +278,8 @@ features! {
     PastPrices = 8,
     /// The map remembers revoked users, and the last users of a dropped database until they are archived.
     Revocations = 8,
+    /// `FOLLOW` without a head is a read that sees data whose time is over.
+    FollowReads = 8,
     /// A shard remembers which keys a restore has written into an open database.
     RestoreProgress = 8,
 }
@@ -402,6 +404,7 @@ mod tests {
                 ExtraBackups,
                 PastPrices,
                 Revocations,
+                FollowReads,
                 RestoreProgress,
             ],
         ),
