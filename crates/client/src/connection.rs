@@ -93,7 +93,11 @@ impl ServerConnection {
 
     /// Returns the next reply.
     pub fn read(&mut self) -> io::Result<Value> {
-        Ok(self.runtime.block_on(self.client.read())?)
+        // Most replies of a pipeline are there already, and entering the runtime costs as much as decoding one.
+        match self.client.read_received()? {
+            Some(reply) => Ok(reply),
+            None => Ok(self.runtime.block_on(self.client.read())?),
+        }
     }
 
     /// Returns the next bytes as they are, or `None` if none arrive within `wait`.

@@ -9,6 +9,9 @@ use super::{
     url::ServerAddress,
 };
 
+/// Enough for the length and the line ends around a word.
+const WORD_FRAME_BYTES: usize = 16;
+
 /// The words of a command.
 pub type Words = Vec<Vec<u8>>;
 
@@ -64,7 +67,7 @@ impl RoutedRequest {
     }
 
     fn new(route: RequestRoute, words: &[&[u8]]) -> RoutedRequest {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(words.iter().map(|word| word.len() + WORD_FRAME_BYTES).sum());
         write_command(&mut bytes, words.iter().copied());
         RoutedRequest { route, bytes, replies: 1, is_idempotent: true }
     }

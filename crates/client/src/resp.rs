@@ -132,18 +132,31 @@ impl RespClient {
         within(self.idle_timeout, self.socket.flush()).await
     }
 
-    async fn read_reply(&mut self) -> io::Result<Value> {
+    /// Returns the next reply if all of it has been received.
+    ///
+    /// # Errors
+    /// [`ClientError::OutcomeUnknown`] if it is malformed.
+    pub fn read_received(&mut self) -> Result<Option<Value>, ClientError> {
+        self.take_reply(&mut ReplyScanner::new()).map_err(ClientError::OutcomeUnknown)
+    }
+
+    fn take_reply(&mut self, scanner: &mut ReplyScanner) -> io::Result<Option<Value>> {
         let malformed = |_| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 "its reply is not valid RESP; if it has TLS, write rediss://",
             )
         };
+        let Some(length) = scanner.scan(&self.unread).map_err(malformed)? else { return Ok(None) };
+        let reply = decode(&self.unread.split_to(length).freeze()).map_err(malformed)?;
+        reply.map(|(value, _)| Some(value)).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    }
+
+    async fn read_reply(&mut self) -> io::Result<Value> {
         let mut scanner = ReplyScanner::new();
         loop {
-            if let Some(length) = scanner.scan(&self.unread).map_err(malformed)? {
-                let reply = decode(&self.unread.split_to(length).freeze()).map_err(malformed)?;
-                return reply.map(|(value, _)| value).ok_or_else(|| io::ErrorKind::InvalidData.into());
+            if let Some(reply) = self.take_reply(&mut scanner)? {
+                return Ok(reply);
             }
             if self.unread.len() > REPLY_BYTES_MAX {
                 return Err(io::Error::other("a reply is longer than 16 GB"));

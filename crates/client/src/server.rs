@@ -291,21 +291,15 @@ impl ServerClient {
         bytes_max: usize,
     ) -> Result<Vec<TimedReply>, ServerError> {
         let mut room = bytes_max;
-        let mut replies: BTreeMap<usize, TimedReply> = BTreeMap::new();
+        let mut replies: Vec<Option<TimedReply>> = requests.iter().map(|_| None).collect();
         let mut pending: VecDeque<PendingRequest> =
             (0..requests.len()).map(|index| PendingRequest { index, ask: None, breaks: 0 }).collect();
         let mut retry = Retry::within(RETRY_BACKOFF, self.patience);
         let mut progressed = Instant::now();
         let mut is_noted = false;
         while !pending.is_empty() {
-            let mut by_node: BTreeMap<ServerAddress, Vec<PendingRequest>> = BTreeMap::new();
-            for one in pending.drain(..pending.len().min(self.window)) {
-                by_node
-                    .entry(one.ask.clone().unwrap_or_else(|| self.node(&requests[one.index].route)))
-                    .or_default()
-                    .push(one);
-            }
-            let before = replies.len();
+            let before = pending.len();
+            let by_node = self.by_node(requests, pending.drain(..before.min(self.window)));
             let mut trouble = None;
             for (node, sent) in by_node {
                 let answers = self.exchange(&node, db, requests, &sent, &mut room)?;
@@ -317,7 +311,7 @@ impl ServerClient {
                         if let Some((filter, count)) = &mut self.counted {
                             *count += request.count(filter);
                         }
-                        replies.insert(one.index, reply);
+                        replies[one.index] = Some(reply);
                         continue;
                     };
                     one.ask = None;
@@ -332,14 +326,14 @@ impl ServerClient {
                         trouble = Some(ServerError::failed(&node, error));
                         pending.push_back(one);
                     } else {
-                        replies.insert(one.index, reply);
+                        replies[one.index] = Some(reply);
                     }
                 }
                 if has_moved {
                     self.refresh_slots();
                 }
             }
-            let done = replies.len() - before;
+            let done = before - pending.len();
             if done > 0 {
                 retry = Retry::within(RETRY_BACKOFF, self.patience);
                 progressed = Instant::now();
@@ -355,10 +349,27 @@ impl ServerClient {
                 retry.wait_blocking().map_err(|Expired| trouble)?;
             }
         }
-        Ok(replies.into_values().collect())
+        Ok(replies.into_iter().flatten().collect())
     }
 
-    fn node(&self, route: &RequestRoute) -> ServerAddress {
+    /// Groups requests by the node that gets them.
+    fn by_node(
+        &self,
+        requests: &[RoutedRequest],
+        pending: impl Iterator<Item = PendingRequest>,
+    ) -> BTreeMap<ServerAddress, Vec<PendingRequest>> {
+        let mut by_node: BTreeMap<ServerAddress, Vec<PendingRequest>> = BTreeMap::new();
+        for one in pending {
+            let node = one.ask.as_ref().unwrap_or_else(|| self.node(&requests[one.index].route));
+            match by_node.get_mut(node) {
+                Some(sent) => sent.push(one),
+                None => by_node.entry(node.clone()).or_default().push(one),
+            }
+        }
+        by_node
+    }
+
+    fn node<'a>(&'a self, route: &'a RequestRoute) -> &'a ServerAddress {
         match route {
             RequestRoute::Node(node) if !self.slots.is_empty() => node,
             // The entry changes when a sentinel reports a failover.
@@ -369,7 +380,6 @@ impl ServerClient {
                 .next_back()
                 .map_or(&self.entry, |(_, node)| node),
         }
-        .clone()
     }
 
     /// Takes the slot map of the first node that has a complete one. Without any, redirects still lead to the masters.
@@ -457,14 +467,10 @@ impl ServerClient {
             if one.ask.is_some() {
                 connection.read()?;
             }
-            let count = requests[one.index].replies;
-            let mut values = (0..count).map(|_| connection.read()).collect::<io::Result<Vec<_>>>()?;
-            if let (2.., Some(Value::Array(results))) = (count, values.last().cloned()) {
-                values.extend(results);
-            }
-            let at =
-                values.iter().position(|value| matches!(value, Value::Error(_))).unwrap_or(values.len() - 1);
-            let value = values.swap_remove(at);
+            let value = match requests[one.index].replies {
+                1 => connection.read()?,
+                count => transaction_reply((0..count).map(|_| connection.read()).collect::<io::Result<_>>()?),
+            };
             let bytes = reply_bytes(&value);
             if bytes > 0 && *room == 0 {
                 return Ok(error(DROPPED));
@@ -508,6 +514,15 @@ impl fmt::Display for ServerClient {
             write!(f, " ({name} {version}, a cluster of {} masters)", self.masters().len())
         }
     }
+}
+
+/// The first error among the replies from MULTI to EXEC, or else the reply to the last command.
+fn transaction_reply(mut values: Vec<Value>) -> Value {
+    if let Some(Value::Array(results)) = values.last().cloned() {
+        values.extend(results);
+    }
+    let at = values.iter().position(|value| matches!(value, Value::Error(_))).unwrap_or(values.len() - 1);
+    values.swap_remove(at)
 }
 
 fn described(error: &io::Error, has_tls: bool) -> String {

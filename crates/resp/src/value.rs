@@ -74,9 +74,14 @@ pub fn decode(buffer: &Bytes) -> Result<Option<(Value, usize)>, Malformed> {
 
 /// Appends a command as a multibulk request.
 pub fn write_command<'a>(buffer: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'a [u8]>) {
-    buffer.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+    let header = |buffer: &mut Vec<u8>, kind: u8, length: usize| {
+        buffer.push(kind);
+        buffer.extend_from_slice(length.format_into(&mut core::fmt::NumBuffer::new()).as_bytes());
+        buffer.extend_from_slice(b"\r\n");
+    };
+    header(buffer, b'*', args.len());
     for arg in args {
-        buffer.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        header(buffer, b'$', arg.len());
         buffer.extend_from_slice(arg);
         buffer.extend_from_slice(b"\r\n");
     }

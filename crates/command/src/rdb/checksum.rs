@@ -5,9 +5,9 @@ use std::{
     io::{self, Read},
 };
 
-use crc::{CRC_64_REDIS, Crc, Digest};
+use crc::{CRC_64_REDIS, Crc, Digest, Table};
 
-pub(super) static REDIS: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
+pub(super) static REDIS: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// CRC-64 (Jones), as Redis computes it.
 pub fn crc64(bytes: &[u8]) -> u64 {
@@ -17,7 +17,7 @@ pub fn crc64(bytes: &[u8]) -> u64 {
 /// A reader that computes the checksum of all bytes read through it.
 pub struct ChecksumReader<R> {
     from: R,
-    sum: Digest<'static, u64>,
+    sum: Digest<'static, u64, Table<16>>,
 }
 
 impl<R> ChecksumReader<R> {

@@ -13,7 +13,7 @@ const VALKEY: u32 = 80;
 /// Writes the header and the trailer of a file, and keeps the checksum of the bytes between them.
 pub struct RdbWriter {
     version: u32,
-    sum: Digest<'static, u64>,
+    sum: Digest<'static, u64, crc::Table<16>>,
 }
 
 impl RdbWriter {
