@@ -6,6 +6,7 @@
 
 pub mod activity;
 pub mod administrators;
+pub mod admission;
 pub mod audit;
 mod client;
 pub mod consistency;

@@ -34,9 +34,9 @@ pub use admission::quota::QuotaAllowance;
 pub use admission::rejection::Rejection;
 pub use cluster::router_view::{REPLICA_TIMEOUT, RouterView};
 pub use cluster::view::{
-    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, KeyspaceContents, KeyspaceTotals,
-    LeaderCounters, ListedReplica, ListedReplicaState, MemoryUse, Replication, ScriptTotals, ShardView,
-    Topology,
+    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, HoldingNode, KeyspaceContents,
+    KeyspaceTotals, LeaderCounters, ListedReplica, ListedReplicaState, MemoryUse, Replication, ScriptTotals,
+    ShardView, Topology,
 };
 pub use commands::ProcessStats;
 pub use config::{OutputLimit, OutputLimits, ProcessSettings, StoredSettings, settings_page};

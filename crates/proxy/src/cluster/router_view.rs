@@ -6,12 +6,12 @@ use futures_util::future::{BoxFuture, join_all};
 use meridian_admin::UsersChanged;
 use meridian_router::{KeyspaceStatistics, Link, Router, ShardStatistics};
 use meridian_rt::clock::Instant;
-use meridian_topology::{Author, ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChange};
+use meridian_topology::{Author, ClusterMap, DatabaseId, NodeId, ShardId, Slot, SlotRange, UserChange};
 
 use crate::{
-    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, KeyspaceContents, KeyspaceTotals,
-    LeaderCounters, ListedReplica, ListedReplicaState, MemoryUse, Replication, ScriptTotals, ShardView,
-    Topology, cluster::view::host_and_port, listener::replica_listener,
+    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, HoldingNode, KeyspaceContents,
+    KeyspaceTotals, LeaderCounters, ListedReplica, ListedReplicaState, MemoryUse, Replication, ScriptTotals,
+    ShardView, Topology, cluster::view::host_and_port, listener::replica_listener,
 };
 
 /// A follower that has been silent for this long is no longer reported as a replica. A healthy one responds to its
@@ -297,6 +297,24 @@ impl ClusterView for RouterView {
                 indexes,
                 busy,
             }
+        })
+    }
+
+    fn holding_nodes(&self) -> BoxFuture<'static, Vec<HoldingNode>> {
+        let map = self.router.map();
+        let mut held: BTreeMap<NodeId, Vec<SlotRange>> = BTreeMap::new();
+        for (range, shard) in map.databases.get(&self.database).iter().flat_map(|own| own.slots.ranges()) {
+            for node in map.shards.get(shard).iter().flat_map(|info| info.replicas.keys()) {
+                held.entry(*node).or_default().push(*range);
+            }
+        }
+        let admin = self.router.admin();
+        Box::pin(async move {
+            let admin = &admin;
+            let nodes = held.into_iter().map(|(node, slots)| async move {
+                HoldingNode { node, slots, memory: admin.node_memory(node).await.map(|(memory, _)| memory) }
+            });
+            join_all(nodes).await
         })
     }
 

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use meridian_admin::UsersChanged;
-use meridian_topology::{Author, DatabaseId, ShardId, UserChange};
+use meridian_admin::{UsersChanged, admission::NodeMemory};
+use meridian_topology::{Author, DatabaseId, NodeId, ShardId, SlotRange, UserChange};
 
 /// Statistics of one database index, summed over all shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,6 +75,16 @@ pub enum ListedReplicaState {
     /// The replica is so far behind that it needs a snapshot first.
     #[strum(serialize = "send_bulk")]
     GetsSnapshot,
+}
+
+/// A node that holds a part of a database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HoldingNode {
+    pub node: NodeId,
+    /// The slots of the database that it has a replica of.
+    pub slots: Vec<SlotRange>,
+    /// `None` if it does not answer.
+    pub memory: Option<NodeMemory>,
 }
 
 /// Memory usage and its limit.
@@ -269,6 +279,9 @@ pub trait ClusterView: Send + Sync + 'static {
     /// Aggregates the statistics of all shards, or of those in `only`. For an unresponsive node, its last report is
     /// used instead of waiting.
     fn contents(&self, only: Option<Vec<ShardId>>) -> BoxFuture<'static, KeyspaceContents>;
+
+    /// The nodes with replicas of the database, and their current memory.
+    fn holding_nodes(&self) -> BoxFuture<'static, Vec<HoldingNode>>;
 
     /// Waits until `wanted` followers have all entries that are now applied on these shards (on all shards if the list
     /// is empty), or until the timeout. Returns the lowest such follower count among the shards.

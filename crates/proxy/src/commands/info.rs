@@ -6,6 +6,7 @@
 //! processes for some clients ([`spans_processes`]), and all others describe this process.
 
 mod process;
+mod room;
 mod sections;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -61,6 +62,9 @@ pub(super) fn info(
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerOutcome {
+    if args.len() == 1 && args[0].eq_ignore_ascii_case(b"room") {
+        return room::room(context);
+    }
     let wanted = wanted(args);
     let db = Arc::clone(context.db);
     let advertised = ClusterNodes::with_roles(&db, context.session);

@@ -305,6 +305,10 @@ impl ClusterView for View {
         Box::pin(std::future::ready(changed))
     }
 
+    fn holding_nodes(&self) -> BoxFuture<'static, Vec<meridian_proxy::HoldingNode>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
     fn spread(&self, _: u64) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
