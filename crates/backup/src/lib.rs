@@ -60,8 +60,8 @@ pub use prune::{Pruned, Surveyor, check_destination, prune, while_protected};
 pub use requested::run_attempt;
 pub use restore::{
     KeySource, NodeBytes, Reservations, Restore, RestoreCounts, RestoreOptions, RestoreTask,
-    RestoredDatabase, RestoredSettings, RestoredUsers, end_restore, outdated_run_ms, request_hash,
-    restored_earlier,
+    RestoredDatabase, RestoredSettings, RestoredUsers, admit_keys, end_restore, outdated_run_ms,
+    request_hash, restored_earlier,
 };
 pub use store::{BackupState, BackupStore, Damage, ListedBackup, RETRY_TIMEOUT_MAX, StoredBackup};
 pub use throttle::ByteThrottle;

@@ -4,8 +4,8 @@
 //! The engine runs on a blocking thread, and is replaced whenever it is full. Errors name a key by its position only: they
 //! go into the cluster map, which callers may read who may not read data.
 
-use meridian_command::{EngineCommand, Protocol};
-use meridian_engine::{Engine, Plain, RdbItem};
+use meridian_command::EngineCommand;
+use meridian_engine::{Plain, RdbItem};
 use meridian_transfer::{BareEngine, normalized};
 
 use crate::{BackupError, BackupStore, ByteThrottle, SavedDatabase, read::FileReader};
@@ -14,10 +14,6 @@ use crate::{BackupError, BackupStore, ByteThrottle, SavedDatabase, read::FileRea
 const SCRATCH_BYTES_MAX: usize = 32 << 20;
 /// A file up to this size is tested without a thread, which the simulation could not schedule.
 const IN_PLACE_BYTES_MAX: u64 = 64 << 10;
-/// The engine's time, at which no key has expired.
-const TIME_MS: u64 = 1;
-/// Settings that are lifted, because the cluster may have raised them.
-const BUDGETS: [&str; 3] = ["batch-max-work", "command-max-work", "command-max-memory"];
 const DB_INDEX_COUNT: u8 = 16;
 /// The version and checksum that end a payload.
 const FOOTER_BYTES: usize = 10;
@@ -54,34 +50,6 @@ pub(crate) async fn test_restore(
     })
 }
 
-/// Finds out how much memory keys take, by restoring them into a scratch engine.
-#[derive(Default)]
-pub(crate) struct MemorySample(Scratch);
-
-impl MemorySample {
-    /// Restores a key, or a piece as a value of its own. The error does not name the key.
-    pub(crate) fn add(&mut self, item: &RdbItem) -> Result<(), String> {
-        let (RdbItem::Key { key, payload, expires_at } | RdbItem::Piece { key, payload, expires_at, .. }) =
-            item
-        else {
-            return Ok(());
-        };
-        let scratch = &mut self.0;
-        scratch.make_room()?;
-        // Pieces, and keys of different numbered databases, may share a name.
-        let name = [key, &scratch.keys.to_le_bytes()[..3]].concat();
-        let time = expires_at.map_or(0, |at_ms| at_ms.max(TIME_MS + 1)).to_string();
-        scratch.keys += 1;
-        scratch
-            .call(EngineCommand::Restore, &[&name, time.as_bytes(), payload, b"ABSTTL", b"REPLACE"])
-            .map(drop)
-    }
-
-    pub(crate) fn bytes(&self) -> u64 {
-        self.0.total_bytes()
-    }
-}
-
 #[derive(Default)]
 struct Scratch {
     /// Created on first use.
@@ -91,29 +59,18 @@ struct Scratch {
     keys: u64,
     /// The engine has pieces of the current key.
     is_staging: bool,
-    /// The memory of the keys in the engines that were replaced.
-    earlier_bytes: u64,
 }
 
 impl Scratch {
-    fn total_bytes(&self) -> u64 {
-        self.earlier_bytes + self.engine.as_ref().map_or(0, |bare| bare.engine.data_bytes() as u64)
-    }
-
     /// Replaces a full engine.
-    fn make_room(&mut self) -> Result<(), String> {
+    fn make_room(&mut self) {
         if self.engine.as_ref().is_none_or(|bare| bare.engine.data_bytes() > SCRATCH_BYTES_MAX) {
-            self.earlier_bytes = self.total_bytes();
-            (self.engine, self.is_staging) = (Some(BareEngine { engine: Engine::new(0) }), false);
-            for name in BUDGETS {
-                self.call(EngineCommand::Setting, &[name.as_bytes(), i64::MAX.to_string().as_bytes()])?;
-            }
+            (self.engine, self.is_staging) = (Some(BareEngine::without_budgets()), false);
         }
-        Ok(())
     }
 
     fn restore(&mut self, item: RdbItem) -> Result<(), String> {
-        self.make_room()?;
+        self.make_room();
         match item {
             RdbItem::Database(number) => {
                 let db_index = u8::try_from(number).ok().filter(|number| *number < DB_INDEX_COUNT);
@@ -146,7 +103,7 @@ impl Scratch {
     /// Restores a key that must be new to the engine, and reads it back.
     fn restore_key(&mut self, key: &[u8], payload: &[u8], expires_at: Option<u64>) -> Result<(), String> {
         // The copy of a database that follows a Redis has expired keys too.
-        let time = expires_at.map_or(0, |at_ms| at_ms.max(TIME_MS + 1)).to_string();
+        let time = expires_at.map_or(0, |at_ms| at_ms.max(BareEngine::TIME_MS + 1)).to_string();
         self.call(EngineCommand::Restore, &[key, time.as_bytes(), payload, b"ABSTTL"])?;
         let reply = self.call(EngineCommand::Dump, &[key])?;
         let dumped =
@@ -163,13 +120,7 @@ impl Scratch {
     }
 
     fn call(&mut self, command: EngineCommand, args: &[&[u8]]) -> Result<Vec<u8>, String> {
-        let record = BareEngine::record(command, Protocol::Resp2, self.db_index, args);
-        let engine = self.engine.as_mut().expect("`make_room` creates it first");
-        let reply = engine.apply(&record, TIME_MS).map_err(|error| error.to_string())?.reply;
-        match reply.strip_prefix(b"-") {
-            Some(error) => Err(String::from_utf8_lossy(error).trim_end().to_owned()),
-            None => Ok(reply),
-        }
+        self.engine.as_mut().expect("`make_room` creates it first").call(command, self.db_index, args)
     }
 }
 

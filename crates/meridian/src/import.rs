@@ -90,7 +90,7 @@ pub(crate) fn run(arguments: &ImportArguments) -> Result<(), Failure> {
     let advice =
         "the import is incomplete; more keys than counted may have arrived, and a second run continues it";
     let omissions = outcome.map_err(|error| Failure::from(error).with_advice(advice))?;
-    output::note(&format!("compared: {} keys of the source are equal in the target", counts.equal));
+    output::note(&format!("verified: {} keys of the source are equal in the target", counts.equal));
     Ok(omissions.into_result()?)
 }
 

@@ -1,6 +1,8 @@
 //! Reads a source and a database, and reports how a migration between them would go. It changes neither.
 
 mod commands;
+mod libraries;
+mod memory;
 mod sample;
 
 use std::time::{Duration, Instant};
@@ -74,7 +76,7 @@ pub struct Assessment {
     pub obstacles: Vec<Obstacle>,
 }
 
-/// Assesses a migration into the database `name`. It takes a second, or as long as a scan of all keys if the source has modules.
+/// Assesses a migration into the database `name`. It takes as long as a scan of all keys, except at a service.
 ///
 /// # Errors
 /// If the source or the cluster is unavailable, or there is no such database.
@@ -97,7 +99,7 @@ pub fn assess(
     let counts = CommandCounts::read(&mut nodes)?;
     let elapsed = begun.elapsed();
     let per_second = |count: u64| (count as f64 / elapsed.as_secs_f64()).round() as u64;
-    let sample = Sample::read(&source, method, reporter)?;
+    let sample = Sample::read(&source, reporter)?;
     let bytes = data_bytes(&mut nodes)?.unwrap_or_else(|| sample.estimated_bytes());
     let (freeze, way_back, mut warnings) = switch(&source, method, &mut nodes[0])?;
     if way_back != WayBackKind::None {
@@ -105,13 +107,14 @@ pub fn assess(
     }
     let mut blocking = blockers(cluster, &listed, &source)?;
     blocking.extend(sample.unsupported());
+    warnings.extend(sample.caveat());
+    blocking.extend(libraries::refused(&source)?);
     let needed_bytes = bytes / 100 * MEMORY_PERCENT;
-    let limit = listed.database.memory_limit();
-    if limit > 0 && needed_bytes > limit {
-        blocking.push(format!("the data needs more memory than {name} may use: raise it with `meridian db alter {name} --total-memory`"));
+    blocking.extend(memory::shortage(cluster, &listed, &sample.footprint(needed_bytes), &mut warnings)?);
+    for Obstacle { blocks, text } in counts.lacking(&mut nodes[0], method != LiveMethod::Scan)? {
+        (if blocks { &mut blocking } else { &mut warnings }).push(text);
     }
-    warnings.extend(counts.lacking());
-    if listed.database.slots.shards().len() > 1 && !source.is_cluster {
+    if refuses_crossings(cluster, &listed, &source) {
         warnings.extend(counts.crossing_shards());
     }
     warnings.extend(sample.indexes.omitted.iter().map(|line| format!("not migrated: {line}")));
@@ -162,13 +165,14 @@ pub(crate) fn blockers(
     } else if !is_empty(cluster, listed.id)? {
         found.push(format!("{name} has keys or functions, and a migration needs an empty database"));
     }
-    if let Err(error) = cluster.router.map().format.require(Feature::LiveMigrations) {
-        found.push(error.to_string());
-    }
     let shards = listed.database.slots.shards().len();
-    if shards > 1 && !source.is_cluster {
+    let feature =
+        if shards > 1 && !source.is_cluster { Feature::FollowReads } else { Feature::LiveMigrations };
+    if let Err(error) = cluster.router.map().format.require(feature) {
+        found.push(error.to_string());
+    } else if refuses_crossings(cluster, listed, source) {
         found.push(format!(
-            "{name} has {shards} shards, and the keys of the source's commands would cross them: migrate into one shard, and spread it afterwards"
+            "{name} has {shards} shards and refuses commands that cross them, which the source executes: see `meridian db alter {name} --cross-shard atomic`"
         ));
     }
     for (db, keys) in contents(&mut client)?.databases.range(DB_INDEX_COUNT..) {
@@ -179,6 +183,12 @@ pub(crate) fn blockers(
     let slots = client.slots.clone();
     found.extend(check_slots_at_rest(&mut client, &slots).err().map(|error| error.to_string()));
     Ok(found)
+}
+
+/// Whether the database refuses commands over several shards that the source executes.
+fn refuses_crossings(cluster: &TargetCluster, listed: &ListedDatabase, source: &Source) -> bool {
+    let mode = listed.database.limits.cross_shard.in_format(cluster.router.map().format);
+    listed.database.slots.shards().len() > 1 && !source.is_cluster && !mode.has_transactions()
 }
 
 /// Whether a database has neither keys nor functions.

@@ -166,8 +166,11 @@ impl Streams {
     ) {
         let linked = Arc::clone(&stream);
         let applied = Arc::clone(&stream);
+        let reporter = Arc::clone(&guard.reporter);
         self.workers.spawn(move |stop| link::keep(&linked, &source, &guard, stop));
-        self.workers.spawn(move |stop| Applier { stream: &applied, cluster: &cluster, stop }.run(writer));
+        self.workers.spawn(move |stop| {
+            Applier { stream: &applied, cluster: &cluster, reporter: &reporter, stop }.run(writer)
+        });
         self.streams.push(stream);
     }
 

@@ -63,6 +63,17 @@ struct Shared {
     read_keys: AtomicU64,
     source_keys: AtomicU64,
     problem: Problem,
+    /// The first key that the last complete pass could not read.
+    unreadable: Mutex<Option<String>>,
+}
+
+/// The keys that were not copied.
+#[derive(Default)]
+struct Skipped {
+    /// The number of those that changed while they were read.
+    torn: u64,
+    /// The first that the source refuses or that meridian cannot hold, with the reason.
+    unreadable: Option<String>,
 }
 
 struct Copier {
@@ -93,6 +104,7 @@ struct Pass {
     begun: Instant,
     /// The keys that were read.
     done: u64,
+    skipped: Skipped,
 }
 
 /// Keeps the scanner's own passes from competing with a command's.
@@ -136,6 +148,7 @@ impl Scanner {
             read_keys: AtomicU64::new(0),
             source_keys: AtomicU64::new(0),
             problem: Problem::default(),
+            unreadable: Mutex::new(None),
         });
         let mut workers = Workers::default();
         for server in source.servers()? {
@@ -159,7 +172,7 @@ impl Scanner {
             copied_keys: shared.read_keys.load(Relaxed),
             source_keys: shared.source_keys.load(Relaxed),
             lag_ms: shared.passed.lock().map_or(0, |begun| begun.elapsed().as_millis() as u64),
-            error: shared.problem.get(),
+            error: shared.problem.get().or_else(|| shared.unreadable.lock().clone()),
             ..LiveProgress::default()
         }
     }
@@ -174,16 +187,22 @@ impl Scanner {
         if pairs.is_empty() {
             return self.shared.copy_functions(check);
         }
-        self.shared.copy(db, &pairs.iter().map(|pair| &pair.name[..]).collect::<Vec<_>>(), check).map(drop)
+        // The comparison names the keys that are skipped.
+        let names: Vec<&[u8]> = pairs.iter().map(|pair| &pair.name[..]).collect();
+        self.shared.copy(db, &names, &mut Skipped::default(), check)
     }
 
     /// Makes a pass. Returns the number of keys that changed while they were read, and so were not copied.
+    ///
+    /// # Errors
+    /// Also if a key cannot be read or held, once all others are copied.
     pub(crate) fn pass(
         &self,
         progress: &dyn Fn(u64, u64) -> Result<()>,
         check: &dyn Fn() -> Result<()>,
     ) -> Result<u64> {
-        self.shared.pass(&mut None, progress, check)
+        let Skipped { torn, unreadable } = self.shared.pass(&mut None, progress, check)?;
+        unreadable.map_or(Ok(torn), |key| Err(MigrateError::failed(key)))
     }
 
     /// Returns once no key is written in part, and none will be written any more.
@@ -231,13 +250,13 @@ impl Shared {
         }
     }
 
-    /// Continues the pass in `unfinished`, or begins one there. Returns the number of keys that changed while they were read.
+    /// Continues the pass in `unfinished`, or begins one there.
     fn pass(
         &self,
         unfinished: &mut Option<Pass>,
         progress: Progress<'_>,
         check: &dyn Fn() -> Result<()>,
-    ) -> Result<u64> {
+    ) -> Result<Skipped> {
         check()?;
         let pass = match unfinished {
             Some(pass) => pass,
@@ -246,13 +265,17 @@ impl Shared {
                 // The master may have changed since the last pass.
                 let master = self.source.only_master()?;
                 self.copier.lock().sides = Sides::open(&master, self.target.clone())?;
-                unfinished.insert(Pass { walk: KeyWalk::open(&master, self.target.clone())?, begun, done: 0 })
+                unfinished.insert(Pass {
+                    walk: KeyWalk::open(&master, self.target.clone())?,
+                    begun,
+                    done: 0,
+                    skipped: Skipped::default(),
+                })
             }
         };
         let total = pass.walk.total();
-        let mut torn = 0;
         pass.walk.run(|db, names| {
-            torn += self.copy(db, names, check)?;
+            self.copy(db, names, &mut pass.skipped, check)?;
             progress(pass.done + names.len() as u64, total)?;
             pass.done += names.len() as u64;
             self.problem.clear();
@@ -260,7 +283,8 @@ impl Shared {
         })?;
         self.copy_functions(check)?;
         *self.passed.lock() = Some(pass.begun);
-        Ok(torn)
+        self.unreadable.lock().clone_from(&pass.skipped.unreadable);
+        Ok(std::mem::take(&mut pass.skipped))
     }
 
     fn copy_hinted(&self, check: &dyn Fn() -> Result<()>) -> Result<()> {
@@ -274,19 +298,24 @@ impl Shared {
             }
             *until > Instant::now()
         });
-        each_page_of(&hints, |db, names| self.copy(db, names, check).map(drop))
+        // The next pass reports the keys that are skipped.
+        each_page_of(&hints, |db, names| self.copy(db, names, &mut Skipped::default(), check))
     }
 
-    /// Returns the number of keys that changed while they were read.
-    fn copy(&self, db: u64, names: &[&[u8]], check: &dyn Fn() -> Result<()>) -> Result<u64> {
+    fn copy(
+        &self,
+        db: u64,
+        names: &[&[u8]],
+        skipped: &mut Skipped,
+        check: &dyn Fn() -> Result<()>,
+    ) -> Result<()> {
         let copier = &mut *self.copier.lock();
-        let mut torn = 0;
         let mut left = names.to_vec();
         loop {
             check()?;
             // After a failure, the buffer may hold keys, which must arrive before the database is read.
             self.commit(&mut copier.writer, check)?;
-            let Some(pairs) = copier.sides.take(db, &mut left)? else { return Ok(torn) };
+            let Some(pairs) = copier.sides.take(db, &mut left)? else { return Ok(()) };
             if pairs.iter().any(|pair| pair.source == Ok(None) && pair.target != Ok(None)) {
                 copier.check_source()?;
             }
@@ -299,8 +328,10 @@ impl Shared {
                 // No time counts as soon, because a lease that is about to expire may be extended after the cutover.
                 match (copier.sides.tolerance.difference(&source, &target, 0), source) {
                     (None, _) => {}
-                    (_, Err(reason)) if reason == ValueReader::CHANGED => torn += 1,
-                    (_, Err(reason)) => return Err(unreadable(db, &name, reason)),
+                    (_, Err(reason)) if reason == ValueReader::CHANGED => skipped.torn += 1,
+                    (_, Err(reason)) => {
+                        skipped.unreadable.get_or_insert_with(|| unreadable(db, &name, reason));
+                    }
                     (_, Ok(None)) => {
                         copier.writer.push(&[b"SELECT", db.to_string().as_bytes()], 0)?;
                         copier.writer.push(&[b"UNLINK", &name], 0)?;
@@ -381,11 +412,8 @@ impl Shared {
     }
 }
 
-fn unreadable(db: u64, name: &[u8], reason: String) -> MigrateError {
-    MigrateError::failed(format!(
-        "the source's key {}",
-        DifferingKey::new(db, name, &Difference::Unreadable(reason))
-    ))
+fn unreadable(db: u64, name: &[u8], reason: String) -> String {
+    format!("the source's key {}", DifferingKey::new(db, name, &Difference::Unreadable(reason)))
 }
 
 /// The numbered database and the key of an event.

@@ -10,8 +10,8 @@ use meridian_router::Router;
 use meridian_rt::{Backoff, Retry, clock::wall_ms};
 use meridian_topology::{DatabaseId, LiveMigration, all_slots};
 use meridian_transfer::{
-    DatabaseError, DatabaseHandle, DumpedKey, FollowError, FollowTarget, FollowWriter, TransferError,
-    server::KeyServer,
+    DatabaseError, DatabaseHandle, DumpedKey, FollowError, FollowTarget, FollowWriter, FollowedKeys,
+    TransferError, server::KeyServer,
 };
 use tokio::runtime::Handle;
 
@@ -111,11 +111,22 @@ pub(crate) struct TargetKeys {
     database: DatabaseId,
     /// How long the shards may be unavailable.
     pub(crate) patience: Duration,
+    /// The token with which reads see the data whose time is over.
+    due_token: Option<u64>,
 }
 
 impl TargetKeys {
     pub(crate) fn new(cluster: &TargetCluster, database: DatabaseId) -> TargetKeys {
-        TargetKeys { cluster: cluster.clone(), database, patience: 3 * PATIENCE }
+        TargetKeys { cluster: cluster.clone(), database, patience: 3 * PATIENCE, due_token: None }
+    }
+
+    /// Reads the keys as the source's stream has left them, whether their time is over or not.
+    pub(crate) fn followed(cluster: &TargetCluster, target: &FollowTarget) -> TargetKeys {
+        TargetKeys {
+            patience: PATIENCE,
+            due_token: Some(target.token),
+            ..TargetKeys::new(cluster, target.database)
+        }
     }
 
     /// Changes keys of a database that follows with `token`.
@@ -141,7 +152,8 @@ impl TargetKeys {
     }
 
     fn handle(&self) -> DatabaseHandle<'_> {
-        DatabaseHandle::new(&self.cluster.router, self.database).for_client(CLIENT_ID)
+        let handle = DatabaseHandle::new(&self.cluster.router, self.database).for_client(CLIENT_ID);
+        self.due_token.map_or(handle, |token| handle.seeing_due(token))
     }
 
     /// The reply to a command without keys.
@@ -202,6 +214,15 @@ impl KeyServer for TargetKeys {
             bytes - size < bytes_max
         });
         Ok(fitting.count())
+    }
+}
+
+impl FollowedKeys for TargetKeys {
+    fn used_databases(&mut self) -> std::result::Result<Vec<u8>, TransferError> {
+        let counts = TargetKeys::new(&self.cluster, self.database)
+            .key_counts()
+            .map_err(|error| unavailable(&error))?;
+        Ok((0..).zip(counts).filter(|(_, keys)| *keys > 0).map(|(db_index, _)| db_index).collect())
     }
 }
 

@@ -7,10 +7,13 @@ use meridian_command::{
     wire::{self, Head, Replies},
 };
 use meridian_engine::{
-    CorruptEntry, Effect, Engine, SectionResult,
+    ChangeBatch, CorruptEntry, Effect, Engine, SectionResult,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::DatabaseId;
+
+/// The settings that limit a command's work and memory.
+const BUDGETS: [&str; 3] = ["batch-max-work", "command-max-work", "command-max-memory"];
 
 /// Why a call has no reply. An error reply from the engine counts as a reply.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +38,8 @@ pub struct BareCall {
     pub entry: Bytes,
     /// Its keyspace events and other effects.
     pub effects: Vec<Effect>,
+    /// Its change records, if the engine [writes](Engine::record_changes) them.
+    pub changes: Vec<ChangeBatch>,
 }
 
 /// An engine that owns all slots of the default database, and applies each command as a log entry of its own.
@@ -45,6 +50,37 @@ pub struct BareEngine {
 }
 
 impl BareEngine {
+    /// The time of [`BareEngine::call`], at which no key has expired.
+    pub const TIME_MS: u64 = 1;
+
+    /// An empty engine whose commands may take any work and memory, because a cluster may have raised its limits.
+    pub fn without_budgets() -> BareEngine {
+        let mut bare = BareEngine { engine: Engine::new(0) };
+        for name in BUDGETS {
+            bare.call(EngineCommand::Setting, 0, &[name.as_bytes(), i64::MAX.to_string().as_bytes()])
+                .expect("every engine has these settings");
+        }
+        bare
+    }
+
+    /// Executes a command at [`BareEngine::TIME_MS`], and returns its reply in RESP2.
+    ///
+    /// # Errors
+    /// The text of an error reply, or why there is no reply.
+    pub fn call(&mut self, command: EngineCommand, db_index: u8, args: &[&[u8]]) -> Result<Vec<u8>, String> {
+        let record = BareEngine::record(command, Protocol::Resp2, db_index, args);
+        self.succeed(&record, BareEngine::TIME_MS).map(|call| call.reply)
+    }
+
+    /// As [`BareEngine::apply`], but an error reply is an error.
+    pub(crate) fn succeed(&mut self, record: &[u8], time_ms: u64) -> Result<BareCall, String> {
+        let call = self.apply(record, time_ms).map_err(|error| error.to_string())?;
+        match call.reply.strip_prefix(b"-") {
+            Some(error) => Err(String::from_utf8_lossy(error).trim_end().to_owned()),
+            None => Ok(call),
+        }
+    }
+
     /// Encodes a command with the arguments that the router would add. `args` follow the command's name.
     pub fn record(command: EngineCommand, protocol: Protocol, db_index: u8, args: &[&[u8]]) -> Vec<u8> {
         let routed = match command.spec().route {
@@ -76,7 +112,12 @@ impl BareEngine {
         let Some(SectionResult::Done(frames)) = applied.sections.pop() else {
             return Err(BareError::NotExecuted);
         };
-        Ok(BareCall { reply: BareEngine::reply(&frames)?.to_vec(), entry, effects: applied.effects })
+        Ok(BareCall {
+            reply: BareEngine::reply(&frames)?.to_vec(),
+            entry,
+            effects: applied.effects,
+            changes: applied.changes,
+        })
     }
 
     /// The only reply in `frames`, without the report that a script adds for the proxy.

@@ -52,12 +52,13 @@ pub struct DatabaseHandle<'r> {
     database: DatabaseId,
     client: Option<u64>,
     token: Option<u64>,
+    sees_due: bool,
 }
 
 impl<'r> DatabaseHandle<'r> {
     /// A handle without a fencing token, whose commands the shards never defer.
     pub fn new(router: &'r Router, database: DatabaseId) -> DatabaseHandle<'r> {
-        DatabaseHandle { router, database, client: None, token: None }
+        DatabaseHandle { router, database, client: None, token: None, sees_due: false }
     }
 
     /// Runs as a client, so that shards defer its commands when they would delay other databases.
@@ -70,6 +71,13 @@ impl<'r> DatabaseHandle<'r> {
     #[must_use]
     pub fn fenced(self, token: u64) -> DatabaseHandle<'r> {
         DatabaseHandle { token: Some(token), ..self }
+    }
+
+    /// Makes the reads of [`DatabaseHandle::run`] see the keys and fields whose time is over, in a database that follows with
+    /// `token`. They go through the log, and need format 8.
+    #[must_use]
+    pub fn seeing_due(self, token: u64) -> DatabaseHandle<'r> {
+        DatabaseHandle { sees_due: true, ..self.fenced(token) }
     }
 
     /// Sends a call to one shard, once.
@@ -147,7 +155,13 @@ impl<'r> DatabaseHandle<'r> {
                 let version = table.version_on(self.database, table.link(link).shard());
                 (ShardCall::new(self.database).planned_at(version), Vec::new())
             });
-            call.push(head(command, db_index), args.into_iter());
+            if self.sees_due {
+                let mut read = Vec::new();
+                encode(&mut read, head(command, db_index), args.into_iter());
+                call.push(head(EngineCommand::Follow, 0), [&b""[..], b"", &read].into_iter());
+            } else {
+                call.push(head(command, db_index), args.into_iter());
+            }
             indexes.push(index);
         }
         let sent = calls.iter().map(|(link, (call, _))| self.on_shard(table.link(*link), call.clone()));
@@ -199,7 +213,7 @@ pub(crate) fn head(command: EngineCommand, db_index: u8) -> Head {
     Head { command, protocol: Protocol::Resp2, db_index }
 }
 
-fn value_of(reply: &[u8]) -> Result<Value, DatabaseError> {
+pub(crate) fn value_of(reply: &[u8]) -> Result<Value, DatabaseError> {
     // An error may quote a key that is not UTF-8.
     if let Some(line) = reply.strip_prefix(b"-") {
         return Ok(Value::Error(String::from_utf8_lossy(line.trim_ascii_end()).into_owned()));

@@ -9,8 +9,11 @@
 //!             └─────── some ─▶ continue_as ────────────────────────▶ push…
 //! ```
 //!
-//! A transaction is atomic on each shard. Messages of Pub/Sub are not forwarded.
+//! A command that combines keys of several shards must go through [`Crossings`]. A transaction is atomic on each shard. Messages of Pub/Sub are not forwarded.
 
+mod crossing;
+mod effects;
+mod mirror;
 mod shard;
 mod translate;
 
@@ -20,14 +23,16 @@ use futures_util::future::join_all;
 pub use meridian_command::wire::FollowPosition;
 use meridian_command::{
     EngineCommand,
-    wire::{FollowGroup, FollowState, REPLICATION_ID_BYTES_MAX},
+    wire::{FollowGroup, FollowState, REPLICATION_ID_BYTES_MAX, Records},
 };
 use meridian_engine::RdbItem;
-use meridian_router::Router;
+use meridian_router::{Router, RoutingTable};
 use meridian_rt::random;
 use meridian_topology::{DatabaseId, SlotRange, are_valid_ranges};
 
 use crate::{DatabaseError, DatabaseHandle};
+pub use crossing::{Crossings, FollowedKeys};
+pub use effects::EffectLog;
 use shard::ShardWriter;
 pub use translate::changes_nothing;
 pub(crate) use translate::is_search_command;
@@ -104,6 +109,8 @@ pub struct FollowTarget {
 #[derive(Debug)]
 pub struct FollowWriter {
     router: Arc<Router>,
+    table: Arc<RoutingTable>,
+    target: FollowTarget,
     translator: Translator,
     /// In the order of [`Translator::records`].
     shards: Vec<ShardWriter>,
@@ -145,7 +152,9 @@ impl FollowWriter {
         }
         Ok(FollowWriter {
             router: Arc::clone(router),
-            translator: Translator::new(table, links, target),
+            translator: Translator::new(Arc::clone(&table), links, target.clone()),
+            table,
+            target,
             shards,
             stream_db: position.as_ref().map_or(0, |position| position.db_index),
             buffered: position.clone(),
@@ -207,24 +216,8 @@ impl FollowWriter {
             RdbItem::Library(code) => translator.command(0, &[b"FUNCTION", b"LOAD", code])?,
             // A master of a Redis Cluster may hold keys of a slot that it has lost. It does not serve them.
             RdbItem::Key { key, .. } | RdbItem::Piece { key, .. } if !translator.owns(key) => {}
-            RdbItem::Key { key, payload, expires_at } => {
-                let at = time_text(*expires_at);
-                let args: [&[u8]; 5] = [key, at.as_bytes(), payload, b"ABSTTL", b"REPLACE"];
-                translator.on_key(EngineCommand::Restore, db_index, &args)?;
-            }
-            RdbItem::Piece { key, payload, expires_at, is_last } => {
-                if !was_in_pieces {
-                    translator.on_key(EngineCommand::Unlink, db_index, &[key])?;
-                }
-                // Nothing removes a key while the database follows, so the pieces need no staging key.
-                translator.on_key(EngineCommand::RestorePiece, db_index, &[key, payload, b"0"])?;
-                match expires_at {
-                    Some(_) if *is_last => {
-                        let at = time_text(*expires_at);
-                        translator.on_key(EngineCommand::Pexpireat, db_index, &[key, at.as_bytes()])?;
-                    }
-                    _ => translator.on_key(EngineCommand::Persist, db_index, &[key])?,
-                }
+            RdbItem::Key { .. } | RdbItem::Piece { .. } => {
+                restoring(item, was_in_pieces, |command, args| translator.on_key(command, db_index, args))?;
             }
         }
         self.end_group(offset, false)
@@ -269,6 +262,20 @@ impl FollowWriter {
             _ => self.translator.command(self.stream_db, words)?,
         }
         if self.is_in_transaction { Ok(()) } else { self.end_group(offset, false) }
+    }
+
+    /// Buffers records that each have their only key first, in place of the command of the stream that ends at `offset`.
+    fn push_effects(&mut self, records: &[u8], offset: u64) -> Result<(), FollowError> {
+        for record in Records::new(records) {
+            let record = record.map_err(|_| FollowError::NeedsCopy)?;
+            self.translator.on_key(record.head.command, record.head.db_index, record.args().as_slice())?;
+        }
+        if self.is_in_transaction { Ok(()) } else { self.end_group(offset, false) }
+    }
+
+    /// The furthest offset of a shard that is ahead of the buffered position.
+    fn ahead_offset(&self) -> Option<u64> {
+        self.shards.iter().filter_map(|shard| Some(shard.ahead.as_ref()?.offset)).max()
     }
 
     /// Whether enough is buffered for a commit.
@@ -340,6 +347,35 @@ pub async fn followed_position(
 #[meridian_rt::boxed]
 pub async fn count_keys(router: &Router, database: DatabaseId) -> Result<u64, FollowError> {
     Ok(DatabaseHandle::new(router, database).key_counts().await?.iter().sum())
+}
+
+/// Calls `emit` with the commands that restore a key or a piece, each with the key as its first argument. `continues` says
+/// whether the item follows an earlier piece of its key. Other items have none.
+fn restoring(
+    item: &RdbItem,
+    continues: bool,
+    mut emit: impl FnMut(EngineCommand, &[&[u8]]) -> Result<(), FollowError>,
+) -> Result<(), FollowError> {
+    match item {
+        RdbItem::Key { key, payload, expires_at } => emit(
+            EngineCommand::Restore,
+            &[key, time_text(*expires_at).as_bytes(), payload, b"ABSTTL", b"REPLACE"],
+        ),
+        RdbItem::Piece { key, payload, expires_at, is_last } => {
+            if !continues {
+                emit(EngineCommand::Unlink, &[key])?;
+            }
+            // Nothing removes a key while the database follows, so the pieces need no staging key.
+            emit(EngineCommand::RestorePiece, &[key, payload, b"0"])?;
+            match expires_at {
+                Some(_) if *is_last => {
+                    emit(EngineCommand::Pexpireat, &[key, time_text(*expires_at).as_bytes()])
+                }
+                _ => emit(EngineCommand::Persist, &[key]),
+            }
+        }
+        _ => Ok(()),
+    }
 }
 
 fn earliest(states: &[FollowState]) -> Result<Option<FollowPosition>, FollowError> {

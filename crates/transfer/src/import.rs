@@ -1,32 +1,38 @@
 //! Copies the keys and functions of a file or a server to a server.
 //!
-//! The source is read twice: once to write its keys, and once to compare each with the target. Success follows from that
-//! comparison, not from the replies to the writes.
+//! A key that meridian has acknowledged is equal on both sides for as long as [nobody else writes](quiet). Unless their counters
+//! show that, the source is read a second time, and every key is compared with the target.
 
 mod compare;
 pub(crate) mod guard;
 pub(crate) mod indexes;
 pub(crate) mod pieces;
+mod quiet;
+mod room;
 pub(crate) mod scan;
 mod source;
 mod stream_state;
 pub(crate) mod values;
 pub(crate) mod write;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use meridian_client::{MastersBySlots, RedisUrl, RoutedRequest, ServerClient, ServerTls};
 use meridian_resp::Value;
 
-use crate::{Difference, DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter};
+use crate::{
+    Difference, DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter, unheld,
+};
 use compare::TargetClock;
 use guard::SourceState;
 pub use pieces::commands as building_commands;
+use quiet::{SourceCounters, TargetCounters};
+use room::RoomGuard;
 pub use source::ImportSource;
 use source::SourceReader;
 use values::ValueReader;
-use write::{ImportWriter, WriteOutcome};
+use write::{ImportWriter, Restored, WriteOutcome};
 
 /// The settings of an import.
 pub struct ImportOptions {
@@ -67,7 +73,7 @@ impl Import {
     /// Opens source and target, and checks that the import can begin. No key of the source is written.
     ///
     /// # Errors
-    /// If either cannot be used, or both are the same database.
+    /// If either cannot be used, both are the same database, or the keys do not fit into the memory of meridian's nodes.
     pub fn prepare(options: ImportOptions, reporter: TransferReporter) -> Result<Import, TransferError> {
         let ImportOptions { source, target, meridian_only, replace, source_db, tls } = options;
         let db_in_url = if let ImportSource::Server(url) = &source { url.db() } else { None };
@@ -98,28 +104,32 @@ impl Import {
             )?;
             source_before = Some(SourceState::read(server, only)?);
         }
+        let selection = KeySelection { only, into, replace };
+        let room = RoomGuard::open(&mut target, &reporter)?;
+        room.iter().try_for_each(|room| room.admit(&mut source, &mut target, selection))?;
         let imported = contents.databases.iter().filter(|(db, _)| only.is_none_or(|only| only == **db));
         let copier = KeyCopier {
-            writer: ImportWriter::new(&target, replace),
+            writer: ImportWriter::new(&target, replace, room),
             reader: ValueReader::untried(TargetClock::of(&target).0, true),
             clock: TargetClock::of(&target),
             total: imported.map(|(_, keys)| keys).sum(),
             counts: ImportCounts::default(),
             target,
             reporter,
-            replace,
-            only,
-            into,
+            selection,
+            is_live: source_before.is_some(),
+            expected: None,
+            undecodable: BTreeMap::new(),
         };
         Ok(Import { source, contents, source_before, omissions, copier })
     }
 
-    /// Writes all keys and functions, then compares every key of the source with the target.
+    /// Writes all keys and functions, and verifies that the target has every key of the source.
     pub fn run(self) -> ImportReport {
         let Import { mut source, contents, source_before, mut omissions, mut copier } = self;
         let copied = copier.all(&mut source, &contents, &mut omissions);
         let checked = copied.and_then(|()| match (&mut source, source_before) {
-            (SourceReader::Server(server), Some(before)) => before.check_kept(server, copier.only),
+            (SourceReader::Server(server), Some(before)) => before.check_kept(server, copier.selection.only),
             _ => Ok(()),
         });
         ImportReport { counts: copier.counts, outcome: checked.map(|()| omissions) }
@@ -175,8 +185,25 @@ pub struct ImportCounts {
     pub expired: u64,
     /// Libraries of functions.
     pub libraries: u64,
-    /// Keys that the comparison found equal.
+    /// Keys that were verified to be equal.
     pub equal: u64,
+}
+
+/// The keys that an import takes, and their place.
+#[derive(Clone, Copy)]
+struct KeySelection {
+    /// The one numbered database of the source to import, and the one of the target that gets it.
+    only: Option<u64>,
+    into: Option<u64>,
+    /// Whether keys that the target has are among them.
+    replace: bool,
+}
+
+impl KeySelection {
+    /// The numbered database of the target for a batch, which must not be empty.
+    fn target_db(self, batch: &[DumpedKey]) -> u64 {
+        self.into.unwrap_or(batch[0].db)
+    }
 }
 
 /// Writes batches of keys to the target, and compares them.
@@ -185,10 +212,13 @@ struct KeyCopier {
     target: ServerClient,
     writer: ImportWriter,
     reader: ValueReader,
-    replace: bool,
-    /// The one numbered database of the source to import, and the one of the target that gets it.
-    only: Option<u64>,
-    into: Option<u64>,
+    selection: KeySelection,
+    /// Whether the source is a server.
+    is_live: bool,
+    /// `None` once it is certain that all keys will be compared.
+    expected: Option<TargetCounters>,
+    /// The keys of a server that are left out, by numbered database, until it has told their types.
+    undecodable: BTreeMap<u64, Vec<Vec<u8>>>,
     clock: TargetClock,
     /// Keys in the source at the beginning.
     total: u64,
@@ -206,10 +236,24 @@ impl KeyCopier {
             omissions.other(format!("the data that the module {module} keeps besides keys, such as indexes"));
         }
         self.libraries(&contents.libraries, omissions)?;
+        let is_verified = self.copy(source, omissions)?;
+        self.indexes(contents, omissions)?;
+        if is_verified { Ok(()) } else { self.compare_all(source, omissions) }
+    }
+
+    /// Writes all keys. Returns whether the counters of both sides have verified the copy.
+    fn copy(&mut self, source: &mut SourceReader, omissions: &mut Omissions) -> Result<bool, TransferError> {
+        let (source_before, slots) = match source {
+            SourceReader::Server(server) => (SourceCounters::read(server)?, server.slots.clone()),
+            SourceReader::File(_) => (None, MastersBySlots::new()),
+        };
+        if !self.is_live || source_before.is_some() {
+            self.expected = TargetCounters::read(&mut self.target)?;
+        }
         // With --replace, existing keys of the target may be lost anyway, so eviction is not checked.
-        let evicted = if self.replace { None } else { guard::evicted(&mut self.target)? };
+        let evicted = if self.selection.replace { None } else { guard::evicted(&mut self.target)? };
         let mut done = 0;
-        source.each_batch(self.only, self.clock, omissions, |keys, omissions| {
+        source.each_batch(self.selection.only, self.clock, omissions, |keys, omissions| {
             done += keys.len() as u64;
             (self.reporter)(TransferEvent::Copied { done, total: self.total });
             self.write(keys, omissions)?;
@@ -220,7 +264,36 @@ impl KeyCopier {
             }
             Ok(())
         })?;
-        self.indexes(contents, omissions)?;
+        self.check_target()?;
+        let SourceReader::Server(server) = source else { return Ok(self.expected.is_some()) };
+        for (db, names) in &self.undecodable {
+            let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
+            for (name, reason) in names.iter().zip(unheld::reasons_at(server, *db, &names)?) {
+                omissions.key(*db, name, reason);
+            }
+        }
+        let Some(before) = source_before.filter(|_| self.expected.is_some()) else { return Ok(false) };
+        // Keys of a slot that has moved may have escaped the scan. The comparison finds them, or reports the move.
+        Ok(before.is_unchanged(server, done)? && guard::check_slots_at_rest(server, &slots).is_ok())
+    }
+
+    /// Gives up on the target's counters if they show other changes than the import's.
+    fn check_target(&mut self) -> Result<(), TransferError> {
+        if let Some(expected) = &self.expected
+            && !expected.is_unchanged(&mut self.target)?
+        {
+            self.expected = None;
+        }
+        Ok(())
+    }
+
+    fn compare_all(
+        &mut self,
+        source: &mut SourceReader,
+        omissions: &mut Omissions,
+    ) -> Result<(), TransferError> {
+        let line = "comparing all keys, because the counters do not rule out other writers";
+        (self.reporter)(TransferEvent::Note(line.to_owned()));
         let mut slots = MastersBySlots::new();
         if let SourceReader::Server(server) = source
             && !server.slots.is_empty()
@@ -229,10 +302,10 @@ impl KeyCopier {
             server.slots.clone_from(&slots);
             guard::check_slots_at_rest(server, &slots)?;
         }
-        let is_live = matches!(source, SourceReader::Server(_));
-        source.each_batch(self.only, self.clock, omissions, |keys, omissions| {
+        self.counts.equal = 0;
+        source.each_batch(self.selection.only, self.clock, omissions, |keys, omissions| {
             (self.reporter)(TransferEvent::Compared { done: self.counts.equal, total: self.total });
-            self.compare(keys, is_live, omissions)
+            self.compare(self.selection.target_db(&keys), keys, omissions)
         })?;
         if let SourceReader::Server(server) = source {
             guard::check_slots_at_rest(server, &slots)
@@ -243,13 +316,13 @@ impl KeyCopier {
 
     /// Creates the search indexes, which belong to numbered database 0.
     fn indexes(&mut self, contents: &Inventory, omissions: &mut Omissions) -> Result<(), TransferError> {
-        if self.only.is_some_and(|db| db != 0) {
+        if self.selection.only.is_some_and(|db| db != 0) {
             return Ok(());
         }
         let mut omitted = contents.indexes.omitted.clone();
         for index in contents.indexes.catalog.indexes() {
-            omitted.extend(match self.into {
-                None | Some(0) => indexes::create(&mut self.target, index, self.replace)?,
+            omitted.extend(match self.selection.into {
+                None | Some(0) => indexes::create(&mut self.target, index, self.selection.replace)?,
                 Some(_) => Some(indexes::omission(&index.name, "only database 0 can have indexes")),
             });
         }
@@ -263,7 +336,7 @@ impl KeyCopier {
     fn libraries(&mut self, libraries: &[Bytes], omissions: &mut Omissions) -> Result<(), TransferError> {
         'libraries: for code in libraries {
             for node in self.target.masters() {
-                let words: &[&[u8]] = if self.replace {
+                let words: &[&[u8]] = if self.selection.replace {
                     &[b"FUNCTION", b"LOAD", b"REPLACE", code]
                 } else {
                     &[b"FUNCTION", b"LOAD", code]
@@ -282,29 +355,62 @@ impl KeyCopier {
         Ok(())
     }
 
-    fn write(&mut self, keys: &[DumpedKey], omissions: &mut Omissions) -> Result<(), TransferError> {
-        let db = self.into.unwrap_or(keys[0].db);
-        let live = self.unexpired(keys);
-        self.counts.expired += (keys.len() - live.len()) as u64;
-        for (key, outcome) in live.iter().zip(self.writer.write(&mut self.target, db, &live)?) {
+    fn write(&mut self, mut keys: Vec<DumpedKey>, omissions: &mut Omissions) -> Result<(), TransferError> {
+        let db = self.selection.target_db(&keys);
+        self.counts.expired += self.clock.drop_expired(&mut keys);
+        let outcomes = self.writer.restore(&mut self.target, db, &keys)?;
+        // No single reply vouches for these.
+        let mut unverified = Vec::new();
+        let mut large = Vec::new();
+        for (key, outcome) in keys.into_iter().zip(outcomes) {
             match outcome {
-                WriteOutcome::Written => self.counts.written += 1,
-                WriteOutcome::Exists => self.counts.existing += 1,
-                WriteOutcome::Refused(reason) => omissions.key(key.db, &key.name, reason),
+                Restored::Written => {
+                    self.counts.written += 1;
+                    if let Some(expected) = &mut self.expected {
+                        expected.add_restore();
+                        self.counts.equal += 1;
+                    }
+                }
+                Restored::Exists => {
+                    self.counts.existing += 1;
+                    unverified.push(key);
+                }
+                Restored::NeedsPieces(value) => large.push((key, value)),
+                Restored::Undecodable(_) if self.is_live => {
+                    self.undecodable.entry(key.db).or_default().push(key.name);
+                }
+                Restored::Undecodable(error) => {
+                    let reason = unheld::reason_for_payload(&key.payload);
+                    omissions.key(key.db, &key.name, format!("{reason} ({error})"));
+                }
             }
         }
-        Ok(())
+        if !large.is_empty() {
+            // The number of changes that pieces make is not known, so the count ends before them and begins anew.
+            self.check_target()?;
+            for (key, value) in large {
+                match self.writer.write_in_pieces(&mut self.target, db, &key, &value)? {
+                    WriteOutcome::Written => self.counts.written += 1,
+                    WriteOutcome::Exists => self.counts.existing += 1,
+                    WriteOutcome::Refused(reason) => omissions.key(key.db, &key.name, reason),
+                }
+                unverified.extend((!omissions.has(&key)).then_some(key));
+            }
+            self.expected =
+                self.expected.take().map(|before| before.rebased(&mut self.target)).transpose()?.flatten();
+        }
+        if self.expected.is_some() { self.compare(db, unverified, omissions) } else { Ok(()) }
     }
 
+    /// Compares keys with those in the numbered database `db` of the target.
     fn compare(
         &mut self,
-        keys: &[DumpedKey],
-        is_live: bool,
+        db: u64,
+        mut live: Vec<DumpedKey>,
         omissions: &mut Omissions,
     ) -> Result<(), TransferError> {
-        let db = self.into.unwrap_or(keys[0].db);
-        let live = self.unexpired(keys);
-        let cause = match (self.replace, is_live) {
+        self.clock.drop_expired(&mut live);
+        let cause = match (self.selection.replace, self.is_live) {
             (false, false) => "; --replace overwrites it",
             (false, true) => "; it was there before or has changed meanwhile, and --replace overwrites it",
             (true, _) => "; it has changed meanwhile",
@@ -326,10 +432,5 @@ impl KeyCopier {
             };
             omissions.key(key.db, &key.name, reason);
         })
-    }
-
-    fn unexpired(&self, keys: &[DumpedKey]) -> Vec<DumpedKey> {
-        let now = self.clock.now_ms();
-        keys.iter().filter(|key| key.expires_at.is_none_or(|at| at > now)).cloned().collect()
     }
 }

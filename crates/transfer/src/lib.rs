@@ -1,6 +1,6 @@
 //! Moves data between meridian and other servers or programs.
 //!
-//! [`Import`] copies a file or a running server to a server and compares every key afterwards. [`ExportOutput`] writes a
+//! [`Import`] copies a file or a running server to a server and verifies the copy. [`ExportOutput`] writes a
 //! database as an RDB file or as JSON Lines. [`VerifiedSnapshot`] reads these formats and append-only files, from disk or from
 //! memory. [`FollowWriter`] applies the replication stream of a Redis. Nothing here prints: progress and notes go to a [`TransferReporter`].
 
@@ -11,9 +11,11 @@ mod error;
 mod export;
 mod file;
 mod follow;
+mod footprint;
 mod import;
 mod omissions;
 mod staging;
+pub mod unheld;
 
 use std::sync::Arc;
 
@@ -28,8 +30,10 @@ pub use file::{
     snapshot::{Inventory, VerifiedSnapshot},
 };
 pub use follow::{
-    FollowError, FollowPosition, FollowTarget, FollowWriter, changes_nothing, count_keys, followed_position,
+    Crossings, EffectLog, FollowError, FollowPosition, FollowTarget, FollowWriter, FollowedKeys,
+    changes_nothing, count_keys, followed_position,
 };
+pub use footprint::{FootprintMeter, Sampling, key_weight};
 pub use import::building_commands;
 pub use import::indexes::SearchIndexes;
 pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource};
@@ -41,7 +45,7 @@ pub use staging::name_in_slot;
 pub mod server {
     pub use crate::import::{
         guard::check_slots_at_rest,
-        scan::{Fetched, KeyCount, KeyServer, PageScan, contents, key_counts, libraries},
+        scan::{Fetched, KeyCount, KeyServer, PageScan, command_calls, contents, key_counts, libraries},
         values::{ReadKey, ValueReader},
         write::replace_keys,
     };

@@ -11,27 +11,20 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use meridian_admin::admission::{Footprint, NodeMemory, ShardBytes, Shortage, WriteCredit};
 use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{ClusterMap, Database, DatabaseId, NodeCapacity, NodeId, ShardId, SlotMap};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::footprint::{Footprint, ShardBytes};
 use crate::{BackupCluster, BackupError, BackupReporter, manifest::CheckedSettings};
 
-/// A restore is admitted up to the first share of a node's memory, and stopped at the second, in percent.
-const ADMITTED_PERCENT: u64 = 95;
-const STOPPED_PERCENT: u64 = 98;
-/// Between two readings, a restore writes at most this part of a node's room, or of its quota's. A key takes several times its
-/// encoded size, and many databases may be filled at once.
-const NODE_CREDIT_DIVISOR: u64 = 64;
+/// Between two readings, a restore writes at most this part of its quota's room. A key takes several times its encoded size.
 const QUOTA_CREDIT_DIVISOR: u64 = 8;
-const READING_PERIOD: Duration = Duration::from_secs(1);
 /// How long a guard waits for room, since followers free the keys of a flush a moment after their leader.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(3);
 const ROOM_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
-/// A node that has not answered within the first time is not asked for the second.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node that has not answered is not asked again for this long.
 const SILENT_PERIOD: Duration = Duration::from_secs(30);
 
 /// Bytes of memory on each of some nodes.
@@ -65,16 +58,11 @@ pub(super) fn add(sum: &mut NodeBytes, more: &NodeBytes) {
     more.iter().for_each(|(node, bytes)| *sum.entry(*node).or_default() += bytes);
 }
 
-#[derive(Clone, Copy, Debug)]
-struct NodeMemory {
-    used: u64,
-    capacity: NodeCapacity,
-}
-
 /// The memory of the nodes that have answered, and the size of one database on each of its shards that has a leader.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     nodes: BTreeMap<NodeId, NodeMemory>,
+    capacities: BTreeMap<NodeId, NodeCapacity>,
     sizes: ShardBytes,
 }
 
@@ -108,21 +96,27 @@ fn over_quota(database: &Database, sizes: &ShardBytes, is_closed: bool) -> Optio
     sizes.into_iter().filter(|(size, limit)| size > limit).max_by_key(|(size, limit)| size - limit)
 }
 
-impl NodeMemory {
-    /// The bytes that are left of this share of the node's memory, in percent.
-    fn room(self, percent: u64) -> u64 {
-        (self.capacity.memory_bytes / 100 * percent).saturating_sub(self.used)
-    }
+fn too_small(database: &str, node: NodeId, Shortage { needed, limit }: Shortage) -> BackupError {
+    BackupError::NodeTooSmall { database: database.to_owned(), node, needed, limit }
+}
 
-    fn shortage(self, database: &str, node: NodeId, more: u64) -> BackupError {
-        let needed = self.used.saturating_add(more);
-        BackupError::NodeTooSmall {
-            database: database.to_owned(),
-            node,
-            needed,
-            limit: self.capacity.memory_bytes,
-        }
-    }
+/// Checks that keys fit into an empty database, as for a restore. Nothing is reserved.
+///
+/// # Errors
+/// [`BackupError::TooLarge`], [`BackupError::NodeTooSmall`] or [`BackupError::DatabaseDropped`].
+#[meridian_rt::boxed]
+pub async fn admit_keys(
+    cluster: &BackupCluster,
+    id: DatabaseId,
+    footprint: &Footprint,
+    reporter: &BackupReporter,
+) -> Result<(), BackupError> {
+    let reading =
+        MemoryProbe { cluster, reservations: &Reservations::default(), reporter }.read(Some(id)).await;
+    let map = cluster.router.map();
+    let name = &map.databases.get(&id).ok_or(BackupError::DatabaseDropped)?.name;
+    let demand = Demand { name, footprint, is_closed: true, flushes: false };
+    reading.admit(&map, id, demand, &NodeBytes::new()).map(drop)
 }
 
 impl Reading {
@@ -158,8 +152,8 @@ impl Reading {
             let freed: u64 = held().filter(|_| demand.flushes).map(|(shard, _)| size(shard)).sum();
             let left = NodeMemory { used: memory.used.saturating_sub(freed), ..*memory };
             let needed = bytes + reserved.get(node).copied().unwrap_or(0);
-            if bytes > 0 && needed > left.room(ADMITTED_PERCENT) {
-                return Err(left.shortage(demand.name, *node, needed));
+            if bytes > 0 {
+                left.admit(needed).map_err(|shortage| too_small(demand.name, *node, shortage))?;
             }
             growth.extend((bytes > freed).then(|| (*node, bytes - freed)));
         }
@@ -186,13 +180,9 @@ impl Reading {
             let taken = |node| [reserved, &growth].iter().filter_map(|sum| sum.get(node)).sum::<u64>();
             let mut nodes: Vec<_> =
                 active.iter().map(|(node, memory)| (**node, **memory, taken(*node))).collect();
-            nodes.sort_by_key(|(_, memory, taken)| {
-                std::cmp::Reverse(memory.room(ADMITTED_PERCENT).saturating_sub(*taken))
-            });
+            nodes.sort_by_key(|(_, memory, taken)| std::cmp::Reverse(memory.room().saturating_sub(*taken)));
             for (node, memory, taken) in nodes.into_iter().take(voters) {
-                if taken + bytes > memory.room(ADMITTED_PERCENT) {
-                    return Err(memory.shortage(demand.name, node, taken + bytes));
-                }
+                memory.admit(taken + bytes).map_err(|shortage| too_small(demand.name, node, shortage))?;
                 *growth.entry(node).or_default() += bytes;
             }
         }
@@ -201,7 +191,7 @@ impl Reading {
 
     /// The capacities that differ from those in the map.
     pub(super) fn new_capacities(&self, map: &ClusterMap) -> Vec<(NodeId, NodeCapacity)> {
-        let all = self.nodes.iter().map(|(node, memory)| (*node, memory.capacity));
+        let all = self.capacities.iter().map(|(node, capacity)| (*node, *capacity));
         all.filter(|(node, capacity)| map.scaling.capacities.get(node) != Some(capacity)).collect()
     }
 
@@ -250,19 +240,18 @@ impl<'p> MemoryProbe<'p> {
             Some((shard, if id == DatabaseId::DEFAULT { statistics.default_data_bytes } else { own }))
         }));
         let (nodes, sizes) = futures_util::future::join(nodes, sizes).await;
-        Reading { nodes: nodes.into_iter().flatten().collect(), sizes: sizes.into_iter().flatten().collect() }
+        let nodes = nodes.into_iter().flatten();
+        let (nodes, capacities) =
+            nodes.map(|(node, (memory, capacity))| ((node, memory), (node, capacity))).unzip();
+        Reading { nodes, capacities, sizes: sizes.into_iter().flatten().collect() }
     }
 
-    async fn read_node(self, node: NodeId) -> Option<NodeMemory> {
+    async fn read_node(self, node: NodeId) -> Option<(NodeMemory, NodeCapacity)> {
         let silent = &self.reservations.silent;
         if silent.lock().get(&node).is_some_and(|since| since.elapsed() < SILENT_PERIOD) {
             return None;
         }
-        let status =
-            async { self.cluster.admin.node_client(Some(node))?.status(STATUS_TIMEOUT).await }.await.ok();
-        let memory = status.and_then(|status| {
-            Some(NodeMemory { used: status.data_bytes, capacity: status.capacity?.parsed().1 })
-        });
+        let memory = self.cluster.admin.node_memory(node).await;
         if memory.is_none() && silent.lock().insert(node, Instant::now()).is_none() {
             self.reporter
                 .note(&format!("warning: node {node} does not report its memory, which is not checked"));
@@ -303,7 +292,7 @@ impl<'p> MemoryProbe<'p> {
     }
 
     pub(super) fn guard(self, id: DatabaseId, name: &'p str) -> MemoryGuard<'p> {
-        MemoryGuard { probe: self, id, name, credit: 0, read_at: Instant::now() }
+        MemoryGuard { probe: self, id, name, credit: WriteCredit::new(0) }
     }
 }
 
@@ -312,19 +301,13 @@ pub(super) struct MemoryGuard<'g> {
     probe: MemoryProbe<'g>,
     id: DatabaseId,
     name: &'g str,
-    /// The weight that may be written before the next reading.
-    credit: u64,
-    read_at: Instant,
+    credit: WriteCredit,
 }
 
 impl MemoryGuard<'_> {
     /// Whether an item of this weight may be written without a new reading.
     pub(super) fn spend(&mut self, weight: u64) -> bool {
-        let left = self
-            .credit
-            .checked_sub(weight)
-            .filter(|_| weight == 0 || self.read_at.elapsed() < READING_PERIOD);
-        left.map(|left| self.credit = left).is_some()
+        self.credit.spend(weight)
     }
 
     /// Reads the memory again, and grants an item of this weight. No write may be in flight.
@@ -334,7 +317,7 @@ impl MemoryGuard<'_> {
     pub(super) async fn renew(&mut self, weight: u64) -> Result<(), BackupError> {
         let retry = Retry::within(ROOM_BACKOFF, ROOM_TIMEOUT);
         let credit = retry.run(|| self.credit_after(weight), |_| true).await?;
-        (self.credit, self.read_at) = (credit, Instant::now());
+        self.credit = WriteCredit::new(credit);
         Ok(())
     }
 
@@ -342,9 +325,8 @@ impl MemoryGuard<'_> {
         let reading = self.probe.read(Some(self.id)).await;
         let mut credit = u64::MAX;
         for (node, memory) in reading.nodes {
-            let left = memory.room(STOPPED_PERCENT).checked_sub(weight);
             credit = credit
-                .min(left.ok_or_else(|| memory.shortage(self.name, node, weight))? / NODE_CREDIT_DIVISOR);
+                .min(memory.credit_after(weight).map_err(|shortage| too_small(self.name, node, shortage))?);
         }
         let map = self.probe.cluster.router.map();
         // At its quota, a closed database refuses the write, and only an open one would evict.

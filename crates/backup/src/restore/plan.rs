@@ -1,6 +1,7 @@
 //! The checks before a restore. They cover all databases, and write nothing.
 
 use meridian_admin::AdminError;
+use meridian_admin::admission::Footprint;
 use meridian_topology::{
     ClusterMap, DEFAULT_USER, Database, DatabaseId, DatabaseMode, ExistingKeys, Feature, RestoreMark,
     RestoreStage,
@@ -9,7 +10,7 @@ use meridian_transfer::{DatabaseHandle, count_keys};
 
 use super::{
     KeySource, Restore,
-    footprint::{Existing, Footprint},
+    footprint::{self, Existing},
     memory::{self, Demand, NodeBytes},
     request_hash,
     settings::SettingsScope,
@@ -313,7 +314,7 @@ impl Restore<'_> {
         planned: &NodeBytes,
     ) -> Result<NodeBytes, BackupError> {
         if !task.options.unchecked {
-            task.footprint = Footprint::measure(self.source(task), None).await?;
+            task.footprint = footprint::measure(self.source(task), None).await?;
         }
         let cluster = self.cluster;
         let reading = self.probe().read(task.target).await;
@@ -338,7 +339,7 @@ impl Restore<'_> {
         let database = DatabaseHandle::new(&cluster.router, id);
         let database = if task.stage.is_some() { database.fenced(task.token) } else { database };
         let existing = Existing { database, is_replaced: task.options.existing == ExistingKeys::Replace };
-        task.footprint = Footprint::measure(self.source(task), Some(existing)).await?;
+        task.footprint = footprint::measure(self.source(task), Some(existing)).await?;
         self.probe().read(task.target).await.admit(&cluster.router.map(), id, task.demand(), planned)
     }
 

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use meridian_command::{CommandSpec, Find, Group, Route, lookup, rows};
+use meridian_resp::Value;
+use meridian_transfer::{changes_nothing, server::command_calls};
 
+use super::Obstacle;
 use crate::{
     error::Result,
     source::{SourceNode, info_number},
@@ -36,12 +39,8 @@ impl CommandCounts {
     }
 
     fn add(&mut self, info: &str) {
-        let lines = info.lines().filter_map(|line| line.strip_prefix("cmdstat_")?.split_once(":calls="));
-        for (name, fields) in lines {
-            let calls = fields.split(',').next().and_then(|calls| calls.parse::<u64>().ok());
-            if let Some(calls @ 1..) = calls {
-                *self.calls.entry(name.to_ascii_lowercase()).or_default() += calls;
-            }
+        for (name, calls) in command_calls(info).filter(|(_, calls)| *calls > 0) {
+            *self.calls.entry(name.to_ascii_lowercase()).or_default() += calls;
         }
     }
 
@@ -52,20 +51,31 @@ impl CommandCounts {
         (!self.calls.is_empty()).then(|| writes.map(|(_, calls)| calls).sum())
     }
 
-    /// A warning about the commands that meridian lacks.
-    pub(super) fn lacking(&self) -> Option<String> {
+    /// The commands in use that meridian lacks. If the source's stream `is_followed`, those block that `node` calls writes.
+    pub(super) fn lacking(&self, node: &mut SourceNode, is_followed: bool) -> Result<Vec<Obstacle>> {
         if self.calls.is_empty() {
-            return Some(
-                "the source does not count its commands: check the application against the command reference"
-                    .to_owned(),
-            );
+            let text =
+                "the source does not count its commands: check the application against the command reference";
+            return Ok(vec![Obstacle { blocks: false, text: text.to_owned() }]);
         }
-        // Redis 6.2 counts the subcommands of a container together.
-        let is_known =
-            |name: &str| rows().any(|row| row.name.eq_ignore_ascii_case(name) && !row.is_internal());
-        let is_operational = |name: &str| OPERATIONAL.contains(&name.split('|').next().unwrap_or_default());
-        let listed = self.list(|name| !is_known(name) && !is_operational(name))?;
-        Some(format!("meridian lacks commands that are in use: {listed}"))
+        let mut is_write = BTreeMap::new();
+        for name in self.calls.keys().filter(|name| is_lacking(name)) {
+            let is_skipped = !is_followed || changes_nothing(&[name.as_bytes()]);
+            is_write.insert(&name[..], if is_skipped { Some(false) } else { has_write_flag(node, name)? });
+        }
+        let obstacles = [
+            (
+                Some(true),
+                "meridian lacks writing commands that are in use, and the next one would stop the migration (CONFIG RESETSTAT forgets past calls)",
+            ),
+            (None, "meridian lacks commands that are in use, which stop the migration if they write"),
+            (Some(false), "meridian lacks commands that are in use"),
+        ];
+        let obstacles = obstacles.into_iter().filter_map(|(kind, text)| {
+            let listed = self.list(|name| is_write.get(name) == Some(&kind))?;
+            Some(Obstacle { blocks: kind == Some(true), text: format!("{text}: {listed}") })
+        });
+        Ok(obstacles.collect())
     }
 
     /// A warning about the commands whose keys may be on several shards.
@@ -89,6 +99,23 @@ impl CommandCounts {
     }
 }
 
+fn is_lacking(name: &str) -> bool {
+    // Redis 6.2 counts the subcommands of a container together.
+    let is_known = rows().any(|row| row.name.eq_ignore_ascii_case(name) && !row.is_internal());
+    !is_known && !OPERATIONAL.contains(&name.split('|').next().unwrap_or_default())
+}
+
+/// Whether the source's own table has a command as a write; `None` if it does not tell.
+fn has_write_flag(node: &mut SourceNode, name: &str) -> Result<Option<bool>> {
+    let flags = |reply: &Value| {
+        let (Value::Array(flags) | Value::Set(flags)) = reply.as_array()?.first()?.as_array()?.get(2)? else {
+            return None;
+        };
+        Some(flags.iter().any(|flag| flag.as_str() == Some("write")))
+    };
+    Ok(node.try_call(&["COMMAND", "INFO", name])?.ok().as_ref().and_then(flags))
+}
+
 fn spec(name: &str) -> Option<&'static CommandSpec> {
     lookup(name.as_bytes()).map(|command| command.spec())
 }
@@ -106,7 +133,7 @@ mod tests {
             counts.add(&format!("cmdstat_{name}:calls={calls},usec=1\r\n"));
         }
         assert_eq!(counts.writes(), Some(8));
-        assert!(counts.lacking().unwrap().ends_with("in use: CF.ADD (7 calls)"));
+        assert_eq!(counts.list(is_lacking).unwrap(), "CF.ADD (7 calls)");
         assert!(counts.crossing_shards().unwrap().ends_with(": EVALSHA (3 calls), RENAME (2 calls)"));
     }
 }

@@ -1,15 +1,20 @@
-//! Reads some keys of a source, for their types and sizes and for the time that a pass takes.
+//! Reads the types of the keys of a source, and some values: for their sizes, for the time that a pass takes, and to try
+//! whether meridian can hold each type.
 
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-use meridian_client::RoutedRequest;
-use meridian_topology::LiveMethod;
+use meridian_admin::admission::Footprint;
+use meridian_client::{RoutedRequest, ServerClient};
+use meridian_engine::Plain;
+use meridian_resp::Value;
+use meridian_topology::slot_of;
 use meridian_transfer::{
     SearchIndexes,
-    server::{PageScan, contents},
+    server::{Fetched, PageScan, ValueReader, contents},
+    unheld,
 };
 
 use crate::{
@@ -21,13 +26,24 @@ use crate::{
 
 /// The keys whose values are read, in each numbered database.
 const SAMPLE_KEYS: u64 = 1000;
-/// The types that meridian has, as TYPE names them. `none` is a key that was deleted meanwhile.
-const TYPES: [&str; 11] =
-    ["none", "string", "list", "set", "zset", "hash", "stream", "array", "ReJSON-RL", "json", "MBbloom--"];
-/// Modules that add no type which meridian lacks.
-const HARMLESS_MODULES: [&str; 4] = ["ReJSON", "json", "lua", "search"];
 /// The memory of a key besides its name and its value, in bytes.
 const KEY_OVERHEAD_BYTES: u64 = 64;
+
+/// The keys of one type.
+#[derive(Debug, Default)]
+struct TypeTally {
+    keys: u64,
+    /// Whether one of them was decoded.
+    is_held: bool,
+    /// The first that was not, with the reason.
+    failure: Option<(Vec<u8>, String)>,
+}
+
+impl TypeTally {
+    fn is_tried(&self) -> bool {
+        self.is_held || self.failure.is_some()
+    }
+}
 
 /// The findings in the keys that were read.
 #[derive(Debug, Default)]
@@ -36,80 +52,113 @@ pub(super) struct Sample {
     pub(super) keys: u64,
     /// The definitions of its search indexes.
     pub(super) indexes: SearchIndexes,
-    /// The keys whose types were read, by type, each with the first name.
-    types: BTreeMap<String, (u64, Vec<u8>)>,
+    /// The keys whose types were read, by the reply to TYPE, and their number in each group of slots.
+    types: BTreeMap<String, TypeTally>,
+    placement: Footprint,
+    /// Whether a scan has ended before its last key.
+    is_partial: bool,
     /// The number of keys whose values were read, their bytes, and the time that this took.
     read: u64,
     bytes: u64,
     took: Duration,
-    /// The first key of a known type that the source refuses to return.
-    refused: Option<String>,
 }
 
 impl Sample {
-    /// Reads the types of all keys if the source has modules and is not scanned: a hosted service may bill every command.
-    pub(super) fn read(source: &Source, method: LiveMethod, reporter: &MigrateReporter) -> Result<Sample> {
+    /// Reads the types of all keys, except at a service, which may bill every command.
+    pub(super) fn read(source: &Source, reporter: &MigrateReporter) -> Result<Sample> {
         let mut client = source.client()?;
         let mut scanning = source.client()?;
         let mut reader = source.reader;
         let inventory = contents(&mut client)?;
-        let modules = client
-            .info
-            .as_deref()
-            .unwrap_or_default()
-            .lines()
-            .filter_map(|line| line.strip_prefix("module:name="));
-        let mut modules = modules.map(|line| line.split(',').next().unwrap_or_default());
-        let reads_all =
-            method != LiveMethod::Scan && modules.any(|module| !HARMLESS_MODULES.contains(&module));
         let mut sample = Sample {
             keys: inventory.databases.values().sum(),
             indexes: inventory.indexes,
             ..Sample::default()
         };
-        for db in inventory.databases.into_keys() {
+        for (db, keys) in inventory.databases {
             let enough = sample.read + SAMPLE_KEYS;
             let scanned = PageScan::new(&scanning, db, PAGE_KEYS).run(&mut scanning, |_, names| {
-                let requests: Vec<_> =
-                    names.iter().map(|name| RoutedRequest::keyed(&[b"TYPE", name])).collect();
-                let mut known = Vec::new();
-                for (name, reply) in names.iter().zip(client.run(db, &requests)?) {
-                    let kind = reply.value.as_str().unwrap_or_default();
-                    sample.types.entry(kind.to_owned()).or_insert_with(|| (0, name.to_vec())).0 += 1;
-                    known.extend(TYPES.contains(&kind).then_some(*name));
+                let reads_values = sample.read < enough;
+                if source.is_service && !reads_values && keys > SAMPLE_KEYS {
+                    return Err(MigrateError::Interrupted);
                 }
+                sample.add_page(&mut client, &mut reader, db, names, reads_values)?;
                 reporter(MigrateEvent::Read { done: sample.typed(), total: sample.keys });
-                if sample.read < enough {
-                    let begun = Instant::now();
-                    while let Some(batch) = reader.take(&mut client, db, &mut known)? {
-                        batch.into_iter().for_each(|read| sample.add(read.name, read.key));
-                    }
-                    sample.took += begun.elapsed();
-                }
-                if reads_all || sample.read < enough { Ok(()) } else { Err(MigrateError::Interrupted) }
+                Ok(())
             });
-            scanned.or_else(
-                |error| if matches!(error, MigrateError::Interrupted) { Ok(()) } else { Err(error) },
-            )?;
+            match scanned {
+                Err(MigrateError::Interrupted) => sample.is_partial = true,
+                scanned => scanned?,
+            }
         }
         Ok(sample)
     }
 
-    fn add(&mut self, name: &[u8], key: meridian_transfer::server::Fetched) {
-        self.read += 1;
-        match key {
-            Ok(key) => self.bytes += key.map_or(0, |key| (key.name.len() + key.payload.len()) as u64),
-            Err(reason) if reason == meridian_transfer::server::ValueReader::CHANGED => {}
-            Err(reason) => {
-                self.refused.get_or_insert_with(|| {
-                    format!("the source refuses the key \"{}\": {reason}", name.escape_ascii())
-                });
+    /// Reads the types of these keys, and one value of each new type. With `reads_values`, it reads all of the other types.
+    fn add_page(
+        &mut self,
+        client: &mut ServerClient,
+        reader: &mut ValueReader,
+        db: u64,
+        names: &[&[u8]],
+        reads_values: bool,
+    ) -> Result<()> {
+        let requests: Vec<_> = names.iter().map(|name| RoutedRequest::keyed(&[b"TYPE", name])).collect();
+        let replies = client.run(db, &requests)?;
+        let mut kinds = BTreeMap::new();
+        for (name, reply) in names.iter().zip(&replies) {
+            let kind = reply.value.as_str().unwrap_or_default();
+            if let Value::Error(refusal) = &reply.value {
+                return Err(client.failed(format!("TYPE of \"{}\": {refusal}", name.escape_ascii())));
+            }
+            // The key was deleted meanwhile.
+            if kind == "none" {
+                continue;
+            }
+            self.placement.add(slot_of(name), 1);
+            let tally = self.types.entry(kind.to_owned()).or_default();
+            tally.keys += 1;
+            let is_first = !tally.is_tried() && !kinds.values().any(|asked| *asked == kind);
+            if is_first || reads_values && (tally.is_held || !tally.is_tried()) {
+                kinds.insert(*name, kind);
             }
         }
+        let begun = Instant::now();
+        let mut left = kinds.keys().copied().collect();
+        while let Some(batch) = reader.take(client, db, &mut left)? {
+            batch.into_iter().for_each(|read| self.add_value(kinds[read.name], read.name, read.key));
+        }
+        self.took += begun.elapsed();
+        Ok(())
+    }
+
+    fn add_value(&mut self, kind: &str, name: &[u8], key: Fetched) {
+        self.read += 1;
+        let tally = self.types.entry(kind.to_owned()).or_default();
+        let reason = match key {
+            Ok(None) => return,
+            Err(reason) if reason == ValueReader::CHANGED => {
+                tally.is_held = true;
+                return;
+            }
+            Err(reason) => reason,
+            Ok(Some(key)) if Plain::of_payload(&key.payload).is_none() => unheld::reason_for_type(kind),
+            Ok(Some(key)) => {
+                tally.is_held = true;
+                self.bytes += (key.name.len() + key.payload.len()) as u64;
+                return;
+            }
+        };
+        tally.failure.get_or_insert_with(|| (name.to_vec(), reason));
     }
 
     fn typed(&self) -> u64 {
-        self.types.values().map(|(count, _)| count).sum()
+        self.types.values().map(|tally| tally.keys).sum()
+    }
+
+    /// Spreads bytes over the slots as the keys are, or evenly if only some keys are known.
+    pub(super) fn footprint(&self, bytes: u64) -> Footprint {
+        if self.is_partial { Footprint::even(bytes) } else { self.placement.scaled_to(bytes) }
     }
 
     /// Extrapolates from the keys that were read to all.
@@ -133,18 +182,29 @@ impl Sample {
 
     /// The keys that cannot be migrated.
     pub(super) fn unsupported(&self) -> Vec<String> {
-        let among = if self.typed() < self.keys {
-            format!(" among the first {}", self.typed())
-        } else {
-            String::new()
-        };
-        let lacking = self.types.iter().filter(|(kind, _)| !TYPES.contains(&kind.as_str()));
-        let lacking = lacking.map(|(kind, (count, first))| {
-            format!(
-                "{count} keys{among} have the type {kind}, which meridian lacks; one is \"{}\"",
-                first.escape_ascii()
-            )
+        let among =
+            if self.is_partial { format!(" among the first {}", self.typed()) } else { String::new() };
+        let lines = self.types.iter().filter_map(|(kind, TypeTally { keys, is_held, failure })| {
+            let (name, reason) = failure.as_ref()?;
+            let name = name.escape_ascii();
+            Some(match is_held {
+                true => format!("the key \"{name}\" cannot be migrated: {reason}"),
+                false => format!(
+                    "{keys} keys{among} have the type {kind}, and \"{name}\" cannot be migrated: {reason}"
+                ),
+            })
         });
-        lacking.chain(self.refused.clone()).collect()
+        lines.collect()
+    }
+
+    /// A warning if keys may have types that were not seen.
+    pub(super) fn caveat(&self) -> Option<String> {
+        self.is_partial.then(|| {
+            format!(
+                "the types of only {} of {} keys were read, because a service may bill every command: others may be of a type that meridian lacks",
+                self.typed(),
+                self.keys
+            )
+        })
     }
 }

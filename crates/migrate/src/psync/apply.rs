@@ -6,21 +6,22 @@ use std::{
     time::Duration,
 };
 
-use meridian_engine::{RdbError, RdbFile, RdbItem};
+use meridian_engine::{Plain, RdbError, RdbFile, RdbItem};
 use meridian_resp::{Progress, RequestLimits, RequestParser};
 use meridian_rt::{Backoff, Retry};
-use meridian_transfer::{FollowError, FollowWriter};
+use meridian_transfer::{Crossings, FollowError, FollowWriter, unheld};
 
 use super::{
     Stream,
     spool::{SpoolReader, Start},
 };
 use crate::{
-    TargetCluster,
-    compare::key_count,
+    MigrateEvent, MigrateReporter, TargetCluster,
+    compare::{DifferingKey, NAMED_MAX, key_count},
     error::{MigrateError, Result},
     source::StreamPoint,
     spool::FrameReader,
+    target::TargetKeys,
     way_back::is_bookkeeping_key,
     worker::StopSignal,
 };
@@ -40,6 +41,7 @@ const OWN_COMMANDS: [&[u8]; 9] =
 pub(super) struct Applier<'a> {
     pub(super) stream: &'a Stream,
     pub(super) cluster: &'a TargetCluster,
+    pub(super) reporter: &'a MigrateReporter,
     pub(super) stop: &'a StopSignal,
 }
 
@@ -92,6 +94,7 @@ impl Applier<'_> {
         let mut offset = position.offset;
         let mut replication_id = position.replication_id;
         let mut db = u64::from(position.db_index);
+        let mut crossings = Crossings::of(&writer, self.stream.spool.effects().map_err(self.on_disk())?);
         loop {
             self.publish(&writer, &reader)?;
             self.stop.check()?;
@@ -110,21 +113,60 @@ impl Applier<'_> {
                 let words: Vec<&[u8]> = parser.args(&buffer).collect();
                 // A cutover stores digests at the source while it is still followed.
                 let is_digest = matches!(&words[..], [name, key, ..] if name.eq_ignore_ascii_case(b"HSET") && is_bookkeeping_key(key));
-                pushed = writer
-                    .push(if is_digest { &[b"PING"] } else { &words }, offset + parser.span().end as u64);
+                let applied: &[&[u8]] = if is_digest { &[b"PING"] } else { &words };
+                let end = offset + parser.span().end as u64;
+                match &mut crossings {
+                    Some(crossings) => crossings.add(applied, end),
+                    None => pushed = writer.push(applied, end),
+                }
                 writes += u64::from(self.observe(&words, &mut db));
             }
             self.stream.writes.fetch_add(writes, Relaxed);
-            // The commands before one that is refused are applied, so that the error comes again at once after a restart.
-            if pushed.is_ok() || matches!(pushed, Err(FollowError::Unsupported(_))) {
-                self.commit(&mut writer)?;
+            match &mut crossings {
+                Some(crossings) => self.commit_batches(&mut writer, crossings, &reader)?,
+                None => self.commit_pushed(&mut writer, pushed)?,
             }
-            pushed?;
             let consumed = parser.take_consumed();
             buffer.drain(..consumed);
             buffer.shrink_to(2 * BATCH_BYTES.max(buffer.len()));
             offset += consumed as u64;
         }
+    }
+
+    /// Commits the queued commands of a database with several shards, up to an unfinished transaction.
+    fn commit_batches(
+        &self,
+        writer: &mut FollowWriter,
+        crossings: &mut Crossings,
+        reader: &SpoolReader<'_>,
+    ) -> Result<()> {
+        let mut keys = TargetKeys::followed(self.cluster, &self.stream.target);
+        loop {
+            let pushed = crossings.push_batch(writer, &mut keys);
+            if let Some(log) = crossings.new_log() {
+                self.stream.spool.store_effects(log).map_err(self.on_disk())?;
+            }
+            let has_pushed = pushed == Ok(true);
+            // Even without a command, the replication id may be new.
+            self.commit_pushed(writer, pushed.map(drop))?;
+            if !has_pushed {
+                return Ok(());
+            }
+            self.publish(writer, reader)?;
+            self.stop.check()?;
+        }
+    }
+
+    /// The commands before one that is refused are applied, so that the error comes again at once after a restart.
+    fn commit_pushed(
+        &self,
+        writer: &mut FollowWriter,
+        pushed: std::result::Result<(), FollowError>,
+    ) -> Result<()> {
+        if matches!(pushed, Ok(()) | Err(FollowError::Unsupported(_))) {
+            self.commit(writer)?;
+        }
+        Ok(pushed?)
     }
 
     /// Tracks the selected database, the written keys and the streams that groups read. Returns whether a client has
@@ -167,10 +209,25 @@ impl Applier<'_> {
         writer.begin_copy(&point.replication_id, point.offset)?;
         let mut snapshot = RdbFile::open(io::BufReader::new(file)).map_err(damaged)?.in_pieces(true);
         let mut keys = 0;
+        let mut db = 0;
+        let mut left_out = 0;
         while let Some(item) = snapshot.next_item().map_err(damaged)? {
             if matches!(&item, RdbItem::Key { key, .. } | RdbItem::Piece { key, .. } if is_bookkeeping_key(key))
             {
                 continue;
+            }
+            match &item {
+                RdbItem::Database(number) => db = *number,
+                // Every comparison names the key, so no cutover passes it until it is deleted at the source.
+                RdbItem::Key { key, payload, .. } if Plain::of_payload(payload).is_none() => {
+                    left_out += 1;
+                    if left_out <= NAMED_MAX {
+                        let key = DifferingKey::new(db, key, &unheld::reason_for_payload(payload));
+                        (self.reporter)(MigrateEvent::Note(format!("left out: {key}")));
+                    }
+                    continue;
+                }
+                _ => {}
             }
             writer.restore(&item)?;
             keys += u64::from(matches!(item, RdbItem::Key { .. } | RdbItem::Piece { is_last: true, .. }));
@@ -181,6 +238,12 @@ impl Applier<'_> {
                     return Ok(());
                 }
             }
+        }
+        if left_out > 0 {
+            let line = format!(
+                "{left_out} keys were left out, and the cutover is refused while the source has them"
+            );
+            (self.reporter)(MigrateEvent::Note(line));
         }
         writer.end_copy(snapshot.stream_db().unwrap_or(0))?;
         self.commit_copy(writer)?;

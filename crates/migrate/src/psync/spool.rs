@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use meridian_transfer::FollowPosition;
+use meridian_transfer::{EffectLog, FollowPosition};
 use parking_lot::{Condvar, Mutex};
 
 use crate::{
@@ -20,6 +20,8 @@ use crate::{
 };
 
 const SNAPSHOT: &str = "snapshot";
+/// The file with the effects of the last batch that had commands over several shards.
+const EFFECTS: &str = "effects";
 /// The replication ids that are remembered.
 const IDS_MAX: usize = 8;
 /// The arrival time is kept for one byte in this interval.
@@ -166,6 +168,24 @@ impl StreamSpool {
     /// The file that a snapshot is written to, after [`StreamSpool::clear`].
     pub(super) fn create_snapshot(&self) -> io::Result<FrameFile> {
         FrameFile::create(&self.folder().join(SNAPSHOT), self.options.key.as_ref())
+    }
+
+    /// Replaces the stored effects, without a sync. Those that a crash damages had not been sent to any shard, or cost a new
+    /// copy.
+    pub(super) fn store_effects(&self, log: &EffectLog) -> io::Result<()> {
+        FrameFile::create(&self.folder().join(EFFECTS), self.options.key.as_ref())?.append(&log.encode())
+    }
+
+    /// The stored effects; none if the file is missing or damaged.
+    pub(super) fn effects(&self) -> io::Result<EffectLog> {
+        let mut bytes = Vec::new();
+        let file = FrameFile::open(&self.folder().join(EFFECTS), self.options.key.as_ref());
+        match file.and_then(|file| io::Read::read_to_end(&mut file.into_reader(), &mut bytes)) {
+            Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
+                Err(error)
+            }
+            _ => Ok(EffectLog::decode(&bytes).unwrap_or_default()),
+        }
     }
 
     /// Begins the stream of an empty spool. The snapshot, if there is one, must be synced.

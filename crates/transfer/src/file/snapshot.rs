@@ -8,14 +8,16 @@ use std::{
 
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
+use meridian_admin::admission::Footprint;
 use meridian_command::REDIS_VERSION;
 use meridian_command::rdb::RdbWriter;
 use meridian_command::search::Catalog;
 use meridian_engine::{RdbError, RdbFile, RdbItem};
 use meridian_rt::clock::wall_ms;
+use meridian_topology::slot_of;
 
 use super::DumpedKey;
-use crate::TransferError;
+use crate::{FootprintMeter, Sampling, TransferError, key_weight};
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 /// The length of the hexadecimal mark that ends a replication stream. `redis-cli --rdb -` cannot remove it from its
@@ -132,6 +134,8 @@ pub struct VerifiedSnapshot {
     input: InputFile,
     /// Its numbered databases, functions and modules.
     pub contents: Inventory,
+    /// A quick estimate of the memory that its keys take; `None` for bytes in memory, which are never imported.
+    pub(crate) footprint: Option<Footprint>,
     /// Expiry times below this are durations, in milliseconds.
     relative_below_ms: u64,
     /// The start of these durations, in milliseconds since 1970.
@@ -145,14 +149,31 @@ impl VerifiedSnapshot {
     /// # Errors
     /// If the file is damaged, or other bytes follow.
     pub(crate) fn check(input: InputFile) -> Result<Result<VerifiedSnapshot, InputFile>, TransferError> {
-        let (contents, rest) = input.read_snapshot(|_| Ok(()))?;
+        let mut meter =
+            matches!(input.backing, InputBacking::Disk(_)).then(|| FootprintMeter::new(Sampling::QUICK));
+        let (contents, rest) = input.read_snapshot(|DumpedKey { name, payload, expires_at, .. }| {
+            // A key that cannot be restored takes no memory. The import names it.
+            if let Some(meter) = &mut meter
+                && meter.offer(&name, &payload, expires_at).is_ok()
+            {
+                meter.count(slot_of(&name), key_weight(&name, &payload), 0);
+            }
+            Ok(())
+        })?;
+        let footprint = meter.map(|meter| meter.footprint());
         let mut behind = Vec::new();
         rest.take(END_MARK_BYTES as u64 + 1).read_to_end(&mut behind).map_err(|error| input.failed(error))?;
         let is_mark = behind.len() == END_MARK_BYTES && behind.iter().all(u8::is_ascii_hexdigit);
         match behind.first() {
             Some(b'*' | b'#') => Ok(Err(input)),
             Some(_) if !is_mark => Err(input.failed("unknown bytes follow the end of the snapshot")),
-            _ => Ok(Ok(VerifiedSnapshot { input, contents, relative_below_ms: 0, relative_from_ms: 0 })),
+            _ => Ok(Ok(VerifiedSnapshot {
+                input,
+                contents,
+                footprint,
+                relative_below_ms: 0,
+                relative_from_ms: 0,
+            })),
         }
     }
 

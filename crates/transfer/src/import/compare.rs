@@ -25,6 +25,14 @@ impl TargetClock {
     pub(super) fn now_ms(self) -> u64 {
         meridian_rt::clock::wall_ms().saturating_add_signed(self.0)
     }
+
+    /// Removes the keys that have expired, and returns their number.
+    pub(super) fn drop_expired(self, keys: &mut Vec<DumpedKey>) -> u64 {
+        let now = self.now_ms();
+        let before = keys.len();
+        keys.retain(|key| key.expires_at.is_none_or(|at| at > now));
+        (before - keys.len()) as u64
+    }
 }
 
 /// Calls `each` with the difference for each of these keys, in the numbered database `db` of the target.

@@ -78,6 +78,14 @@ pub fn key_counts(info: &str) -> impl Iterator<Item = KeyCount> {
     })
 }
 
+/// The commands in the text of `INFO commandstats`, each with the number of its calls. A subcommand is written as `client|id`.
+pub fn command_calls(info: &str) -> impl Iterator<Item = (&str, u64)> {
+    info.lines().filter_map(|line| {
+        let (name, fields) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+        Some((name, fields.split(',').next()?.parse().ok()?))
+    })
+}
+
 /// The numbered databases and modules of a server.
 ///
 /// # Errors

@@ -9,7 +9,8 @@ use super::{
 use crate::{
     DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter, VerifiedSnapshot,
 };
-use meridian_client::{RedisUrl, ServerClient, ServerTls};
+use meridian_admin::admission::Footprint;
+use meridian_client::{RedisUrl, RoutedRequest, ServerClient, ServerTls, info_field};
 
 /// A batch ends with the key that reaches this many keys or bytes.
 const BATCH_KEYS: usize = 500;
@@ -26,7 +27,7 @@ pub enum ImportSource {
 }
 
 pub(super) enum SourceReader {
-    File(VerifiedSnapshot),
+    File(Box<VerifiedSnapshot>),
     Server(Box<ServerClient>),
 }
 
@@ -41,11 +42,11 @@ impl SourceReader {
         match source {
             ImportSource::Path(path) => {
                 report(&path.display());
-                VerifiedSnapshot::from_path(&path).map(SourceReader::File)
+                VerifiedSnapshot::from_path(&path).map(Box::new).map(SourceReader::File)
             }
             ImportSource::Stream { name, reader } => {
                 report(&name);
-                VerifiedSnapshot::from_stream(&name, reader).map(SourceReader::File)
+                VerifiedSnapshot::from_stream(&name, reader).map(Box::new).map(SourceReader::File)
             }
             ImportSource::Server(url) => {
                 let server = super::connect(url, tls, reporter)?;
@@ -76,13 +77,28 @@ impl SourceReader {
         }
     }
 
+    /// An estimate that reads no key. Keys take less memory here than in Redis. `None` if a server does not report its own.
+    pub(super) fn quick_footprint(&mut self) -> Result<Option<Footprint>, TransferError> {
+        let server = match self {
+            SourceReader::File(file) => return Ok(file.footprint.clone()),
+            SourceReader::Server(server) => server,
+        };
+        let mut sum = Some(0);
+        for node in server.masters() {
+            let info = server.call(0, RoutedRequest::at(&node, &[b"INFO", b"memory"]))?;
+            let used = info.as_str().and_then(|info| info_field(info, "used_memory")?.parse::<u64>().ok());
+            sum = sum.zip(used).map(|(sum, used)| sum + used);
+        }
+        Ok(sum.map(Footprint::even))
+    }
+
     /// Calls `take` with batches of keys of one numbered database each: of `only`, or of all.
     pub(super) fn each_batch(
         &mut self,
         only: Option<u64>,
         clock: TargetClock,
         omissions: &mut Omissions,
-        mut take: impl FnMut(&[DumpedKey], &mut Omissions) -> Result<(), TransferError>,
+        mut take: impl FnMut(Vec<DumpedKey>, &mut Omissions) -> Result<(), TransferError>,
     ) -> Result<(), TransferError> {
         let mut batch = Vec::<DumpedKey>::new();
         let mut bytes = 0;
@@ -94,7 +110,7 @@ impl SourceReader {
                     if batch.last().is_some_and(|last| {
                         last.db != key.db || batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES
                     }) {
-                        take(&std::mem::take(&mut batch), omissions)?;
+                        take(std::mem::replace(&mut batch, Vec::with_capacity(BATCH_KEYS)), omissions)?;
                         bytes = 0;
                     }
                     bytes += key.payload.len();
@@ -113,6 +129,6 @@ impl SourceReader {
                 }
             }
         }
-        if batch.is_empty() { Ok(()) } else { take(&batch, omissions) }
+        if batch.is_empty() { Ok(()) } else { take(batch, omissions) }
     }
 }

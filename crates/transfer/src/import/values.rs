@@ -294,6 +294,12 @@ impl ValueReader {
     }
 }
 
+/// Whether meridian has the type that `TYPE` calls `kind`.
+pub(crate) fn has_type(kind: &str) -> bool {
+    let reply = Value::Simple(kind.as_bytes().to_vec().into());
+    !matches!(PagedValue::of_type(&reply), PagedValue::Done(Err(_)))
+}
+
 /// Whether a reply says that the server lacks the command. One that it has and forbids is a refusal.
 fn is_lacking(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with("ERR") && ErrorClass::of(text) == ErrorClass::Final)
@@ -357,7 +363,7 @@ impl PagedValue {
             (_, "hash") => PagedValue::Hash { cursor, fields: BTreeMap::new() },
             (_, "stream") => PagedValue::Stream { from: (0, 0), stream: PlainStream::default() },
             (_, "array") => PagedValue::Array { from: 0, elements: Vec::new() },
-            (_, other) => PagedValue::failed(&format!("meridian lacks the type {other}")),
+            (_, other) => PagedValue::failed(&format!("it has the type {other}, which meridian lacks")),
         }
     }
 

@@ -2,17 +2,25 @@
 
 use std::time::{Duration, Instant};
 
-use meridian_client::{ErrorClass, RoutedRequest, ServerClient};
+use meridian_client::{ErrorClass, RoutedRequest, ServerClient, TimedReply};
 use meridian_command::staging::IMPORT_SUFFIX;
 use meridian_engine::{Dialect, Plain};
 use meridian_resp::Value;
 use meridian_topology::{hash_tag, slot_of};
 
-use super::pieces::{self, words};
-use crate::{DumpedKey, TransferError, name_in_slot};
+use super::{
+    pieces::{self, words},
+    room::RoomGuard,
+};
+use crate::{DumpedKey, TransferError, name_in_slot, unheld};
 
 /// The longest payload that is tried with RESTORE, which occupies the target while it runs.
 const RESTORE_BYTES_MAX: usize = 8 << 20;
+/// The byte that begins a compressed string in a payload.
+const COMPRESSION_MARK: u8 = 0xc3;
+/// LZF expands at most 88 times, so a payload up to this length stays within the
+/// [margin](meridian_admin::admission::NODE_CREDIT_DIVISOR) of its request's weight.
+const UNMEASURED_BYTES_MAX: usize = 128;
 /// The initial and the minimum size of pieces, in bytes. Pieces shrink while the target refuses them as too large.
 const PIECE_BYTES_MAX: usize = 512 << 10;
 const PIECE_BYTES_MIN: usize = 128;
@@ -31,8 +39,21 @@ pub(super) enum WriteOutcome {
     Refused(String),
 }
 
+/// The outcome of RESTORE for one key.
+#[derive(Debug)]
+pub(super) enum Restored {
+    Written,
+    Exists,
+    /// The value is too large, or the target has refused its payload.
+    NeedsPieces(Box<Plain>),
+    /// The target has refused a payload with this error, and meridian cannot decode it.
+    Undecodable(String),
+}
+
 pub(super) struct ImportWriter {
     replace: bool,
+    room: Option<RoomGuard>,
+    is_meridian: bool,
     dialect: Dialect,
     /// The size of pieces, in bytes.
     piece: usize,
@@ -40,52 +61,84 @@ pub(super) struct ImportWriter {
 }
 
 impl ImportWriter {
-    pub(super) fn new(target: &ServerClient, replace: bool) -> ImportWriter {
+    pub(super) fn new(target: &ServerClient, replace: bool, room: Option<RoomGuard>) -> ImportWriter {
         let dialect = if target.field("valkey_version").is_some() { Dialect::Valkey } else { Dialect::Redis };
         ImportWriter {
             replace,
+            room,
+            is_meridian: target.is_meridian(),
             dialect,
             piece: PIECE_BYTES_MAX,
             transaction_commands: TRANSACTION_COMMANDS_MAX,
         }
     }
 
-    /// Writes keys into the numbered database `db`.
-    pub(super) fn write(
+    /// Sends one RESTORE for each key that is small enough, into the numbered database `db`.
+    pub(super) fn restore(
         &mut self,
         target: &mut ServerClient,
         db: u64,
         keys: &[DumpedKey],
-    ) -> Result<Vec<WriteOutcome>, TransferError> {
-        let values: Vec<Option<Plain>> = keys.iter().map(|key| Plain::of_payload(&key.payload)).collect();
-        let mut requests = Vec::new();
-        let mut is_sent = Vec::new();
-        for (key, value) in keys.iter().zip(&values) {
+    ) -> Result<Vec<Restored>, TransferError> {
+        let mut requests = Vec::with_capacity(keys.len());
+        let mut large = Vec::with_capacity(keys.len());
+        let mut digits = core::fmt::NumBuffer::new();
+        for key in keys {
             // The plainest encoding is the one that most servers read. An unknown value is for the target to judge.
+            let value = if self.sends_as_is(&key.payload) { None } else { Plain::of_payload(&key.payload) };
             let plain = value.as_ref().map(|value| value.payload(self.dialect));
             let payload = plain.as_ref().unwrap_or(&key.payload);
-            let at = key.expires_at.unwrap_or(0).to_string();
-            let fits = payload.len() <= RESTORE_BYTES_MAX || value.is_none();
-            let words: [&[u8]; 6] = [b"RESTORE", &key.name, at.as_bytes(), payload, b"ABSTTL", b"REPLACE"];
-            requests.extend(fits.then(|| RoutedRequest::keyed(&words[..5 + usize::from(self.replace)])));
-            is_sent.push(fits);
-        }
-        let mut replies = target.run(db, &requests)?.into_iter();
-        let outcomes = keys.iter().zip(values).zip(is_sent).map(|((key, value), is_sent)| {
-            let reply = if is_sent { replies.next().map(|reply| reply.value) } else { None };
-            match (reply, value) {
-                (Some(Value::Error(error)), _) if error.starts_with("BUSYKEY") => Ok(WriteOutcome::Exists),
-                (Some(Value::Error(error)), None) => Ok(WriteOutcome::Refused(format!(
-                    "{error} (a vector set, the value of a module, or damaged)"
-                ))),
-                (Some(Value::Error(_)) | None, Some(value)) => self.write_in_pieces(target, db, key, &value),
-                _ => Ok(WriteOutcome::Written),
+            let value = value.filter(|_| payload.len() > RESTORE_BYTES_MAX).map(Box::new);
+            if value.is_none() {
+                let at = key.expires_at.unwrap_or(0).format_into(&mut digits);
+                let words: [&[u8]; 6] =
+                    [b"RESTORE", &key.name, at.as_bytes(), payload, b"ABSTTL", b"REPLACE"];
+                requests.push(RoutedRequest::keyed(&words[..5 + usize::from(self.replace)]));
             }
+            large.push(value);
+        }
+        let mut replies = self.send(target, db, &requests)?.into_iter().map(|reply| reply.value);
+        let outcomes = keys.iter().zip(large).map(|(key, large)| match large.ok_or_else(|| replies.next()) {
+            Ok(value) => Restored::NeedsPieces(value),
+            Err(Some(Value::Error(error))) if error.starts_with("BUSYKEY") => Restored::Exists,
+            Err(Some(Value::Error(error))) => match Plain::of_payload(&key.payload) {
+                Some(value) => Restored::NeedsPieces(Box::new(value)),
+                None => Restored::Undecodable(error),
+            },
+            Err(_) => Restored::Written,
         });
-        outcomes.collect()
+        Ok(outcomes.collect())
     }
 
-    fn write_in_pieces(
+    /// Meridian reads every encoding, so a payload is decoded only to learn its size.
+    fn sends_as_is(&self, payload: &[u8]) -> bool {
+        let is_uncompressed = || payload.len() <= RESTORE_BYTES_MAX && !payload.contains(&COMPRESSION_MARK);
+        self.is_meridian && (payload.len() <= UNMEASURED_BYTES_MAX || is_uncompressed())
+    }
+
+    /// Sends requests that add data, as far as the nodes have room for them.
+    fn send(
+        &mut self,
+        target: &mut ServerClient,
+        db: u64,
+        requests: &[RoutedRequest],
+    ) -> Result<Vec<TimedReply>, TransferError> {
+        let mut replies = Vec::new();
+        if let Some(room) = &mut self.room {
+            for (at, request) in requests.iter().enumerate() {
+                let weight = request.bytes().len() as u64;
+                if !room.spend(weight) {
+                    replies.extend(target.run(db, &requests[replies.len()..at])?);
+                    room.renew(target, weight)?;
+                }
+            }
+        }
+        replies.extend(target.run(db, &requests[replies.len()..])?);
+        Ok(replies)
+    }
+
+    /// Builds a value under another name, and renames it.
+    pub(super) fn write_in_pieces(
         &mut self,
         target: &mut ServerClient,
         db: u64,
@@ -150,7 +203,16 @@ impl ImportWriter {
         let mut renewed = None::<Instant>;
         while !rest.is_empty() {
             let transaction = pieces::next_transaction(rest, self.piece, self.transaction_commands);
-            match target.call(db, RoutedRequest::atomic(staging, transaction))? {
+            let request = RoutedRequest::atomic(staging, transaction);
+            let weight = request.bytes().len() as u64;
+            if let Some(room) = &mut self.room
+                && !room.spend(weight)
+                && let Err(full) = room.renew(target, weight)
+            {
+                target.call(db, RoutedRequest::keyed(&[b"UNLINK", staging]))?;
+                return Err(full);
+            }
+            match target.call(db, request)? {
                 Value::Error(error) if ErrorClass::of(&error) == ErrorClass::Throttled => {
                     self.transaction_commands = transaction.len().div_ceil(2)
                 }
@@ -206,10 +268,20 @@ pub fn replace_keys(
     db: u64,
     keys: &[DumpedKey],
 ) -> Result<Vec<Option<String>>, TransferError> {
-    let outcomes = ImportWriter::new(server, true).write(server, db, keys)?.into_iter();
-    Ok(outcomes
-        .map(|outcome| if let WriteOutcome::Refused(reason) = outcome { Some(reason) } else { None })
-        .collect())
+    let mut writer = ImportWriter::new(server, true, None);
+    let outcomes = writer.restore(server, db, keys)?.into_iter().zip(keys).map(|(restored, key)| {
+        Ok(match restored {
+            Restored::Written | Restored::Exists => None,
+            Restored::Undecodable(error) => {
+                Some(format!("{} ({error})", unheld::reason_for_payload(&key.payload)))
+            }
+            Restored::NeedsPieces(value) => match writer.write_in_pieces(server, db, key, &value)? {
+                WriteOutcome::Refused(reason) => Some(reason),
+                WriteOutcome::Written | WriteOutcome::Exists => None,
+            },
+        })
+    });
+    outcomes.collect()
 }
 
 /// A name in the slot of `key` that begins like it, so that ACL patterns allow it. Every run takes the same one, and so clears

@@ -1,6 +1,7 @@
 //! `meridian migrate` with real servers under load: through kills at every step there and back, no write is lost or repeated,
 //! and never do both sides take writes.
 
+mod assessing;
 mod contents;
 mod digests;
 mod fences;
@@ -9,6 +10,7 @@ mod indexes;
 mod living;
 mod relay;
 mod rig;
+mod shards;
 mod sources;
 mod stale;
 mod traffic;

@@ -15,9 +15,9 @@ fn cluster(quota: u64) -> (ClusterMap, Reading) {
     let mut shop = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
     shop.limits.memory_bytes = quota;
     map.databases.insert(SHOP, shop.into());
-    let memory = |used| NodeMemory { used, capacity: NodeCapacity { cores: 1, memory_bytes: 100 * MB } };
+    let memory = |used| NodeMemory { used, limit: 100 * MB };
     let nodes = [(NodeId(1), memory(60 * MB)), (NodeId(2), memory(70 * MB))].into();
-    (map, Reading { nodes, sizes: [(ShardId(1), 60 * MB)].into() })
+    (map, Reading { nodes, sizes: [(ShardId(1), 60 * MB)].into(), ..Reading::default() })
 }
 
 fn admitted(quota: u64, bytes: u64, flushes: bool, reserved: u64) -> Result<Vec<u64>, BackupError> {

@@ -1,0 +1,63 @@
+//! `assess` names what would stop a migration, and a key that meridian cannot hold stops no other.
+
+use anyhow::{Result, ensure};
+use meridian_testkit::{RedisServer, Setup};
+
+use super::rig::{Migration, await_value, old_server};
+
+#[test]
+fn data_that_the_nodes_cannot_hold_is_a_problem() -> Result<()> {
+    let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
+    source.call(&["DEBUG", "POPULATE", "3000", "chat", "10000"])?;
+    let url = format!("redis://{}", server.address());
+    Setup::new(1).run(|cluster| {
+        let migration = Migration::spread(cluster, 0, &url, &[], 2)?;
+        let assess = format!("assess {url} --db shop");
+        let said = migration.expect(&assess, 0, "3000 keys")?;
+        ensure!(!said.contains("shards"), "{said}");
+        cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "20mb"])?;
+        migration.expect(&assess, 1, "its memory or `maxmemory` is 20971520")?;
+        let altered = cluster.command(&[
+            "db",
+            "alter",
+            "shop",
+            "--cross-shard",
+            "refuse",
+            "--address",
+            &migration.address,
+        ])?;
+        ensure!(altered.status.success(), "{}", String::from_utf8_lossy(&altered.stderr));
+        migration.expect(&format!("start {url} --db shop"), 2, "refuses commands that cross them").map(drop)
+    });
+    Ok(())
+}
+
+#[test]
+fn a_type_that_meridian_lacks_is_found_among_all_keys_and_stops_no_other() -> Result<()> {
+    for program in RedisServer::programs() {
+        let Some((server, mut source)) = old_server(&program, &[])? else { continue };
+        if source.call(&["VADD", "vectors", "VALUES", "2", "1", "2", "a"]).is_err() {
+            continue;
+        }
+        source.call(&["DEBUG", "POPULATE", "5000"])?;
+        let url = format!("redis://{}", server.address());
+        for more in [&[][..], &["--scan"]] {
+            source.call(&["VADD", "vectors", "VALUES", "2", "1", "2", "a"])?;
+            Setup::new(1).run(|cluster| {
+                const REASON: &str = "it has the type vectorset, which meridian lacks";
+                let mut migration = Migration::new(cluster, 0, &url, more)?;
+                let said = migration.expect(&format!("assess {url} --db shop"), 1, REASON)?;
+                ensure!(said.contains("would stop the migration") && said.contains("VADD"), "{said}");
+                migration.start()?;
+                meridian_testkit::until(crate::WITHIN, "a copy", || {
+                    migration.expect("compare shop", 1, REASON).is_ok()
+                })?;
+                await_value(&mut migration.client()?, "key:4999", "value:4999")?;
+                migration.expect("cutover shop --max-pause 1m", 1, REASON)?;
+                source.call(&["DEL", "vectors"])?;
+                migration.expect("compare shop", 0, "5000 keys are equal").map(drop)
+            });
+        }
+    }
+    Ok(())
+}
