@@ -7,6 +7,7 @@ mod arrays;
 mod budget;
 mod counters;
 mod fields;
+mod members;
 #[macro_use]
 mod outcome;
 mod migration;

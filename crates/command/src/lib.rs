@@ -8,6 +8,7 @@ mod args;
 pub mod doc;
 pub mod document;
 mod error;
+pub mod fieldset;
 mod glob;
 pub mod introspect;
 mod keys;
@@ -44,4 +45,4 @@ pub use table::{Command, Container, EngineCommand, ProxyCommand, lookup, resolve
 pub use wait::Wait;
 
 /// The Redis version reported to clients and scripts, which use it to detect features.
-pub const REDIS_VERSION: &str = "8.8.0";
+pub const REDIS_VERSION: &str = "8.10.0";

@@ -13,7 +13,13 @@ pub use file::{CATALOG_FIELD, RdbWriter, catalog_field};
 pub mod opcode {
     /// Redis Enterprise: the last access of a key in flash storage.
     pub const FLASH_USE: u8 = 107;
-    /// A slot import in Valkey; a module's key metadata in Redis.
+    /// Redis protects the next key from eviction.
+    pub const NO_EVICT: u8 = 241;
+    /// In Redis: the field names that hashes share.
+    pub const HASH_TEMPLATE: u8 = 242;
+    /// In Redis: what modules have attached to the next key. It may also begin a payload.
+    pub const KEY_METADATA: u8 = 243;
+    /// In Valkey: a slot that is being imported.
     pub const SLOT_IMPORT: u8 = 243;
     pub const SLOT_INFO: u8 = 244;
     pub const FUNCTION: u8 = 245;

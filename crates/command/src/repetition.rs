@@ -38,11 +38,15 @@ fn repeatable(command: EngineCommand, args: &[&[u8]]) -> Option<Repeatable> {
         | (C::Zrem | C::Zremrangebyscore | C::Zremrangebylex, _) => Some(Repeatable::Data),
         (C::Del | C::Unlink, _) => Some(Repeatable::Keys { step: 1 }),
         (C::Mset, _) => Some(Repeatable::Keys { step: 2 }),
-        (C::Expire | C::Pexpire | C::Expireat | C::Pexpireat, [_, _]) | (C::Persist | C::Hpersist, _) => {
-            Some(Repeatable::Expiry)
-        }
+        (C::Expire | C::Pexpire | C::Expireat | C::Pexpireat, [_, _])
+        | (C::Persist | C::Hpersist | C::Spersist, _) => Some(Repeatable::Expiry),
         (C::Hexpire | C::Hpexpire | C::Hexpireat | C::Hpexpireat, [_, _, next, ..])
             if is(next, &["FIELDS"]) =>
+        {
+            Some(Repeatable::Expiry)
+        }
+        (C::Sexpire | C::Spexpire | C::Sexpireat | C::Spexpireat, [_, _, next, count, members @ ..])
+            if is(next, &["MEMBERS"]) && crate::number::parse_u64(count) == Some(members.len() as u64) =>
         {
             Some(Repeatable::Expiry)
         }

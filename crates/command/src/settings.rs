@@ -426,6 +426,9 @@ impl Setting {
     /// The first format whose replicas accept the value `text`.
     pub fn format_of(&self, text: &[u8]) -> Format {
         match self.kind {
+            SettingKind::Events if events::NEWEST.iter().any(|letter| text.contains(letter)) => {
+                Feature::Redis812.format()
+            }
             SettingKind::Events if events::REPLACED.iter().any(|letter| text.contains(letter)) => {
                 Feature::Redis88.format()
             }

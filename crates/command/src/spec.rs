@@ -207,7 +207,10 @@ pub struct CommandSpec {
     /// The name in upper case. A subcommand is written as `CLIENT|ID`.
     pub name: &'static str,
     pub group: Group,
+    /// The arity in Redis, which `COMMAND` shows. See [`CommandSpec::admits`].
     pub arity: Arity,
+    /// The options of Valkey with which a call may go on beyond an exact arity.
+    pub further_options: &'static [&'static str],
     pub access: Access,
     pub flags: Flags,
     pub keys: &'static [KeySpec],
@@ -236,6 +239,7 @@ impl CommandSpec {
             name,
             group,
             arity,
+            further_options: &[],
             access,
             flags: Flags::empty(),
             keys: &[],
@@ -279,6 +283,27 @@ impl CommandSpec {
     /// A container: the name before the `|` of subcommands, which cannot be called alone.
     pub const fn container(name: &'static str, group: Group) -> CommandSpec {
         CommandSpec::local(name, group, Arity::AtLeast(2)).flags(Flags::CONTAINER).family(Categories::empty())
+    }
+
+    /// Lets a call go on beyond its exact arity, if one of these options comes next.
+    pub const fn further_options(mut self, options: &'static [&'static str]) -> CommandSpec {
+        self.further_options = options;
+        self
+    }
+
+    /// Whether a call has a permitted length. `args` follow the `name` words of its name.
+    #[inline]
+    pub fn admits(&self, name: usize, args: &[&[u8]]) -> bool {
+        self.arity.admits(name + args.len()) || self.has_further_option(name, args)
+    }
+
+    #[cold]
+    fn has_further_option(&self, name: usize, args: &[&[u8]]) -> bool {
+        let Arity::Exactly(count) = self.arity else { return false };
+        let next = args.get(usize::from(count) - name);
+        next.is_some_and(|next| {
+            self.further_options.iter().any(|one| next.eq_ignore_ascii_case(one.as_bytes()))
+        })
     }
 
     /// Sets the key specifications.

@@ -4,11 +4,14 @@ use meridian_command::{Args, EngineCommand, ReplyWriter};
 
 use crate::{
     family::{
-        Outcome, array, bitmap, bloom, catalog, generic, geo, hash, hyperloglog, internal, json, list,
-        scripting, set, slot_move, stream, string, transactions, zset,
+        Outcome, array, bitmap, bloom, catalog,
+        expiring::{Measure, expire, persist, ttl},
+        generic, geo, hash, hyperloglog, internal, json, list, scripting, set, slot_move, stream, string,
+        transactions, zset,
     },
     keyspace::{Reader, Writer},
     local,
+    value::{Hash, Set},
 };
 
 /// Handler of a read-only command, which may be answered outside the log.
@@ -101,6 +104,7 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::TxAnswer => Write(transactions::program_writes::answer),
         C::TxPublish => Write(transactions::program_writes::publish),
         C::TxWait => Write(transactions::waiting::wait),
+        C::ExecIf => Write(transactions::exec::exec_if),
 
         C::Receivers => Write(scripting::run::receivers),
         C::Eval => Write(scripting::run::eval),
@@ -184,7 +188,9 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Getbit => Read(bitmap::read::getbit),
         C::Bitcount => Read(bitmap::read::bitcount),
         C::Bitpos => Read(bitmap::read::bitpos),
-        C::Bitop => Write(bitmap::write::bitop),
+        C::Bitrangeintarray => Read(bitmap::read::bitrangeintarray),
+        C::Bitconvert => Write(bitmap::write::bitconvert),
+        C::Bitop | C::Bitroarop => Write(bitmap::write::bitop),
         C::Bitfield => Write(bitmap::field::bitfield),
         C::BitfieldRo => Read(bitmap::field::bitfield_ro),
         C::Hget => Read(hash::read::hget),
@@ -203,18 +209,41 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Hincrbyfloat => Write(hash::increment::hincrbyfloat),
         C::Hrandfield => Read(hash::random::hrandfield),
         C::Hscan => Read(hash::scan::hscan),
-        C::Hexpire => Write(hash::expire::hexpire),
-        C::Hpexpire => Write(hash::expire::hpexpire),
-        C::Hexpireat => Write(hash::expire::hexpireat),
-        C::Hpexpireat => Write(hash::expire::hpexpireat),
-        C::Httl => Read(hash::expire::httl),
-        C::Hpttl => Read(hash::expire::hpttl),
-        C::Hexpiretime => Read(hash::expire::hexpiretime),
-        C::Hpexpiretime => Read(hash::expire::hpexpiretime),
-        C::Hpersist => Write(hash::expire::hpersist),
         C::Hgetdel => Write(hash::exchange::hgetdel),
         C::Hgetex => Write(hash::exchange::hgetex),
         C::Hsetex => Write(hash::exchange::hsetex),
+        C::Hexpire => Write(|w, args, reply| expire::<Hash>(w, args, reply, Measure::SECONDS, C::Hexpire)),
+        C::Hpexpire => {
+            Write(|w, args, reply| expire::<Hash>(w, args, reply, Measure::MILLISECONDS, C::Hpexpire))
+        }
+        C::Hexpireat => {
+            Write(|w, args, reply| expire::<Hash>(w, args, reply, Measure::AT_SECONDS, C::Hexpireat))
+        }
+        C::Hpexpireat => {
+            Write(|w, args, reply| expire::<Hash>(w, args, reply, Measure::AT_MILLISECONDS, C::Hpexpireat))
+        }
+        C::Httl => Read(|r, args, reply| ttl::<Hash>(r, args, reply, Measure::SECONDS)),
+        C::Hpttl => Read(|r, args, reply| ttl::<Hash>(r, args, reply, Measure::MILLISECONDS)),
+        C::Hexpiretime => Read(|r, args, reply| ttl::<Hash>(r, args, reply, Measure::AT_SECONDS)),
+        C::Hpexpiretime => Read(|r, args, reply| ttl::<Hash>(r, args, reply, Measure::AT_MILLISECONDS)),
+        C::Hpersist => Write(persist::<Hash>),
+        C::Sexpire => Write(|w, args, reply| expire::<Set>(w, args, reply, Measure::SECONDS, C::Sexpire)),
+        C::Spexpire => {
+            Write(|w, args, reply| expire::<Set>(w, args, reply, Measure::MILLISECONDS, C::Spexpire))
+        }
+        C::Sexpireat => {
+            Write(|w, args, reply| expire::<Set>(w, args, reply, Measure::AT_SECONDS, C::Sexpireat))
+        }
+        C::Spexpireat => {
+            Write(|w, args, reply| expire::<Set>(w, args, reply, Measure::AT_MILLISECONDS, C::Spexpireat))
+        }
+        C::Sttl => Read(|r, args, reply| ttl::<Set>(r, args, reply, Measure::SECONDS)),
+        C::Spttl => Read(|r, args, reply| ttl::<Set>(r, args, reply, Measure::MILLISECONDS)),
+        C::Sexpiretime => Read(|r, args, reply| ttl::<Set>(r, args, reply, Measure::AT_SECONDS)),
+        C::Spexpiretime => Read(|r, args, reply| ttl::<Set>(r, args, reply, Measure::AT_MILLISECONDS)),
+        C::Spersist => Write(persist::<Set>),
+        C::HimportSet => Write(hash::write::himport_set),
+        C::Saddex => Write(set::expire::saddex),
         C::Sadd => Write(set::write::sadd),
         C::Srem => Write(set::write::srem),
         C::Sismember => Read(set::read::sismember),
@@ -227,6 +256,8 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Sinter => Read(set::combine::sinter),
         C::Sinterstore => Write(set::combine::sinterstore),
         C::Sintercard => Read(set::combine::sintercard),
+        C::Sunioncard => Read(set::combine::sunioncard),
+        C::Sdiffcard => Read(set::combine::sdiffcard),
         C::Sunion => Read(set::combine::sunion),
         C::Sunionstore => Write(set::combine::sunionstore),
         C::Sdiff => Read(set::combine::sdiff),
@@ -302,6 +333,8 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Blpop => Write(list::blpop),
         C::Brpop => Write(list::brpop),
         C::Blmove => Write(list::blmove),
+        C::Lmovem => Write(list::lmovem),
+        C::Blmovem => Write(list::blmovem),
         C::Brpoplpush => Write(list::brpoplpush),
         C::Blmpop => Write(list::blmpop),
         C::Zadd => Write(zset::zadd),
@@ -332,6 +365,9 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Bzmpop => Write(zset::bzmpop),
         C::Zrandmember => Read(zset::zrandmember),
         C::Zscan => Read(zset::zscan),
+        C::Zmove => Write(zset::zmove),
+        C::Bzmove => Write(zset::bzmove),
+        C::Zmovemember => Write(zset::zmovemember),
         C::Zunion => Read(zset::zunion),
         C::Zinter => Read(zset::zinter),
         C::Zdiff => Read(zset::zdiff),

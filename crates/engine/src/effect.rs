@@ -38,6 +38,8 @@ pub enum Effect {
         name: &'static str,
         /// The affected key.
         key: KeyAt,
+        /// The affected fields or members, if a channel for them is enabled.
+        subkeys: Vec<Box<[u8]>>,
         /// The database's `notify-keyspace-events` flags.
         wanted: i64,
     },
@@ -127,7 +129,7 @@ pub struct KeyAt {
 pub(crate) fn is_wanted(wanted: i64, class: EventClass) -> bool {
     // Fast path: notifications are usually off.
     wanted != 0
-        && wanted & (events::KEYSPACE | events::KEYEVENT) != 0
+        && wanted & (events::KEYSPACE | events::KEYEVENT | events::SUBKEY_CHANNELS) != 0
         && events::selects(wanted, class.letter())
 }
 
@@ -178,9 +180,37 @@ impl Effects {
     }
 
     pub(crate) fn event(&mut self, class: EventClass, name: &'static str, key: impl FnOnce() -> KeyAt) {
+        self.event_of(class, name, key, []);
+    }
+
+    /// Like [`Effects::event`], for an event that concerns these fields or members.
+    #[inline]
+    pub(crate) fn event_of<'s>(
+        &mut self,
+        class: EventClass,
+        name: &'static str,
+        key: impl FnOnce() -> KeyAt,
+        subkeys: impl IntoIterator<Item = &'s [u8]>,
+    ) {
         if self.wants_event(class) && !self.muted {
-            self.gathered.push(Effect::Event { class, name, key: key(), wanted: self.events_wanted });
+            let subkeys = if self.wants_subkeys(class) {
+                subkeys.into_iter().map(Box::from).collect()
+            } else {
+                Vec::new()
+            };
+            self.gathered.push(Effect::Event {
+                class,
+                name,
+                key: key(),
+                subkeys,
+                wanted: self.events_wanted,
+            });
         }
+    }
+
+    /// Whether the events of this class name their fields or members.
+    pub(crate) fn wants_subkeys(&self, class: EventClass) -> bool {
+        self.events_wanted & events::SUBKEY_CHANNELS != 0 && self.wants_event(class)
     }
 
     /// Whether events of this class are enabled.

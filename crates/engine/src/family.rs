@@ -7,6 +7,7 @@ mod blocking;
 pub(crate) mod bloom;
 pub(crate) mod catalog;
 pub(crate) mod collection_scan;
+pub(crate) mod expiring;
 pub(crate) mod generic;
 pub(crate) mod geo;
 pub(crate) mod hash;
@@ -25,7 +26,8 @@ pub(crate) mod zset;
 
 use std::ops::Range;
 
-use meridian_command::{Args, ReplyError, number::parse_i64};
+use meridian_command::{Args, EngineCommand, ReplyError, number::parse_i64};
+use meridian_topology::{Feature, Format};
 
 /// The result of a command handler: `Ok` if it has written its reply, otherwise the error to send to the client.
 pub(crate) type Outcome = Result<(), ReplyError>;
@@ -33,6 +35,31 @@ pub(crate) type Outcome = Result<(), ReplyError>;
 /// Parses an integer argument.
 fn integer(text: &[u8]) -> Result<i64, ReplyError> {
     parse_i64(text).ok_or(ReplyError::NOT_AN_INTEGER)
+}
+
+/// Whether the one [further option](meridian_command::CommandSpec::further_options) of a command follows its `count`
+/// arguments.
+///
+/// # Errors
+/// Fails if more follows, or the format lacks such options.
+fn has_further_option(
+    args: Args<'_>,
+    count: usize,
+    command: EngineCommand,
+    format: Format,
+) -> Result<bool, ReplyError> {
+    match args.len() - count {
+        0 => Ok(false),
+        _ if !format.has(Feature::Redis812) => Err(ReplyError::wrong_arity(command.spec())),
+        1 => Ok(true),
+        _ => Err(ReplyError::SYNTAX),
+    }
+}
+
+/// Parses the `COUNT` of a command that takes elements.
+fn element_count(text: &[u8]) -> Result<usize, ReplyError> {
+    let count = parse_i64(text).and_then(|count| usize::try_from(count).ok());
+    count.filter(|count| *count > 0).ok_or(ReplyError::COUNT_NOT_POSITIVE)
 }
 
 /// Parses the index of a numbered database. Fails with `out_of_range` for a 32-bit integer that is not a valid index.
@@ -82,8 +109,7 @@ impl<'a, F> Popped<'a, F> {
         match options {
             [] => Ok(None),
             [option, count, rest @ ..] if option.eq_ignore_ascii_case(b"COUNT") => {
-                let count = parse_i64(count).and_then(|count| usize::try_from(count).ok());
-                let count = count.filter(|count| *count > 0).ok_or(ReplyError::COUNT_NOT_POSITIVE)?;
+                let count = element_count(count)?;
                 if rest.is_empty() { Ok(Some(count)) } else { Err(ReplyError::SYNTAX) }
             }
             _ => Err(ReplyError::SYNTAX),

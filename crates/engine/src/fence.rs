@@ -13,7 +13,7 @@ use meridian_command::{
     Access, Args, EngineCommand, ReplyError, ReplyWriter,
     wire::{self, FollowState, KeyNumber, Record as Call},
 };
-use meridian_topology::{DatabaseMode, Feature, Fence, ServerVersion};
+use meridian_topology::{DatabaseMode, Feature, Fence, Format, ServerVersion};
 
 use crate::{
     family::Outcome,
@@ -94,21 +94,26 @@ pub(crate) fn key_refusal(writer: &mut Writer<'_>, key: KeyNumber) -> Option<Rep
 
 /// The error for a command that may not pass `fence`. `token` is the one that it was wrapped with.
 #[inline]
-pub(crate) fn refusal(fence: Fence, token: Option<u64>, call: &Call<'_>) -> Option<ReplyError> {
+pub(crate) fn refusal(
+    fence: Fence,
+    format: Format,
+    token: Option<u64>,
+    call: &Call<'_>,
+) -> Option<ReplyError> {
     match token {
         None if fence.is_open() && fence.restriction.is_none() => None,
-        _ => checked_refusal(fence, token, call),
+        _ => checked_refusal(fence, format, token, call),
     }
 }
 
-fn checked_refusal(fence: Fence, token: Option<u64>, call: &Call<'_>) -> Option<ReplyError> {
+fn checked_refusal(fence: Fence, format: Format, token: Option<u64>, call: &Call<'_>) -> Option<ReplyError> {
     let command = call.head.command;
     match (token, fence.mode) {
         (None, _) if !wire::needs_token(command) => None,
         (None, DatabaseMode::Loading) => Some(ReplyError::LOADING),
         // A transaction is refused as a whole.
         (None, _) => {
-            call.inner().find_map(|one| write_refusal(fence, one.head.command, one.args().as_slice()))
+            call.inner().find_map(|one| write_refusal(fence, format, one.head.command, one.args().as_slice()))
         }
         (Some(token), _) if token != fence.token => Some(ReplyError::FENCED),
         (Some(_), DatabaseMode::Loading) => None,
@@ -123,7 +128,12 @@ fn checked_refusal(fence: Fence, token: Option<u64>, call: &Call<'_>) -> Option<
 
 /// The error for a client's command, also in a script, if it is a write that the fence refuses.
 #[inline]
-pub(crate) fn write_refusal(fence: Fence, command: EngineCommand, args: &[&[u8]]) -> Option<ReplyError> {
+pub(crate) fn write_refusal(
+    fence: Fence,
+    format: Format,
+    command: EngineCommand,
+    args: &[&[u8]],
+) -> Option<ReplyError> {
     use EngineCommand as C;
     match (fence.mode, fence.restriction) {
         (DatabaseMode::Open, None) | (DatabaseMode::Loading, _) => None,
@@ -131,7 +141,7 @@ pub(crate) fn write_refusal(fence: Fence, command: EngineCommand, args: &[&[u8]]
         (DatabaseMode::Following | DatabaseMode::ReadOnly, _) => Some(ReplyError::READ_ONLY),
         // The program that has issued it was checked call by call.
         (DatabaseMode::Open, _) if matches!(command, C::TxPut | C::TxAnswer | C::TxPublish) => None,
-        (DatabaseMode::Open, Some(server)) => restriction::refusal(server, command, args),
+        (DatabaseMode::Open, Some(server)) => restriction::refusal(server, format, command, args),
     }
 }
 

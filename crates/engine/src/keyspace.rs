@@ -439,8 +439,8 @@ pub(crate) struct Keyspace {
     expiry_sum_ms: u128,
     /// Number of keys whose values have expiring parts, such as hash fields.
     expiring_parts: usize,
-    /// Number of keys that Redis versions before 8.8 cannot read.
-    of_redis_8: usize,
+    /// Number of keys for each [`record::OldestReader`].
+    by_reader: [usize; 3],
     record_bytes: Footprint,
     /// Bytes of leaves and their tables.
     leaf_bytes: usize,
@@ -514,7 +514,7 @@ impl Default for Keyspace {
             expiring: 0,
             expiry_sum_ms: 0,
             expiring_parts: 0,
-            of_redis_8: 0,
+            by_reader: [0; 3],
             record_bytes: Footprint::default(),
             leaf_bytes: 0,
         }
@@ -545,11 +545,19 @@ impl Keyspace {
 
     /// The lowest RDB version that can represent all keys.
     pub(crate) fn rdb_version(&self) -> u16 {
-        match (self.of_redis_8, self.expiring_parts) {
-            (0, 0) => rdb::VERSION,
-            (0, _) => rdb::VERSION_FIELD_EXPIRY,
-            _ => rdb::VERSION_ARRAY,
+        match (self.by_reader, self.expiring_parts) {
+            ([_, 0, 0], 0) => rdb::VERSION,
+            ([_, 0, 0], _) => rdb::VERSION_FIELD_EXPIRY,
+            ([_, _, 0], _) => rdb::VERSION_ARRAY,
+            _ => rdb::VERSION_MEMBER_EXPIRY,
         }
+    }
+
+    /// Notes that a change of a value may have changed its oldest reader.
+    #[inline]
+    fn reader_changed(&mut self, old: record::OldestReader, new: record::OldestReader) {
+        self.by_reader[old as usize] -= 1;
+        self.by_reader[new as usize] += 1;
     }
 
     /// Bytes of all records.
@@ -671,7 +679,7 @@ impl Keyspace {
         self.expiring -= usize::from(record.expiry().is_some());
         self.expiry_sum_ms -= u128::from(record.expiry().unwrap_or_default());
         self.expiring_parts -= usize::from(record.part_due().is_some());
-        self.of_redis_8 -= usize::from(record.needs_redis_8());
+        self.by_reader[record.oldest_reader() as usize] -= 1;
         self.record_bytes -= record_bytes;
         Some(record)
     }
@@ -682,7 +690,7 @@ impl Keyspace {
         self.expiring += usize::from(record.expiry().is_some());
         self.expiry_sum_ms += u128::from(record.expiry().unwrap_or_default());
         self.expiring_parts += usize::from(record.part_due().is_some());
-        self.of_redis_8 += usize::from(record.needs_redis_8());
+        self.by_reader[record.oldest_reader() as usize] += 1;
         let record_bytes = record.heap_size();
         self.record_bytes += record_bytes;
         let (leaf, at) = split(place.slot);

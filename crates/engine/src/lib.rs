@@ -74,8 +74,8 @@ pub use lazy_free::LazyFree;
 pub use meridian_script::sha1_hex;
 pub use observer::{Observed, Observer};
 pub use rdb::{
-    Dialect, Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainPending,
-    PlainProducers, PlainStream, RdbError, RdbFile, RdbItem,
+    Corrupt as PayloadError, Dialect, Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson,
+    PlainMember, PlainPending, PlainProducers, PlainStream, RdbError, RdbFile, RdbItem,
 };
 pub use real_time::RealTime;
 pub use running::RunningScripts;

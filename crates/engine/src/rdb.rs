@@ -1,10 +1,12 @@
 //! Reads and writes values in Redis' RDB format, for DUMP, RESTORE and RDB files.
 //!
-//! A payload is `type | value | version (2 bytes) | CRC-64 (8 bytes)`. Every encoding of Redis up to 8.8 and of Valkey
-//! 9 is read into an encoding-independent [`Plain`] value. Values are written in the simplest encoding that can hold
+//! A payload is `type | value | version (2 bytes) | CRC-64 (8 bytes)`. A value is judged by its type and its content. The
+//! version only says whether Redis or Valkey has numbered the types. Every encoding is read into an encoding-independent
+//! [`Plain`] value. Values are written in the simplest encoding that can hold
 //! them. No memory is allocated based on a length that a payload declares, and inconsistent data is [`Corrupt`].
 
 mod array;
+mod bitmap;
 mod bloom;
 mod export;
 mod file;
@@ -15,6 +17,7 @@ mod old;
 mod portable;
 mod read;
 mod stream;
+mod template;
 mod value;
 mod write;
 
@@ -26,9 +29,6 @@ pub(crate) use read::read;
 pub use stream::{PlainConsumer, PlainGroup, PlainPending, PlainProducers, PlainStream};
 pub(crate) use value::{NotRestored, extend, plain, price_of_encoding, restored};
 pub(crate) use write::write;
-
-/// The newest RDB version that is accepted: that of Redis 8.8.
-const VERSION_MAX: u16 = 14;
 
 /// The newest RDB version that is accepted in formats without arrays: that of Redis 7.4 and 8.0.
 const VERSION_MAX_BEFORE_ARRAYS: u16 = 12;
@@ -42,22 +42,43 @@ pub(crate) const VERSION_FIELD_EXPIRY: u16 = 12;
 /// The RDB version for arrays, and for streams with producers or released entries, which need Redis 8.8 or later.
 pub(crate) const VERSION_ARRAY: u16 = 14;
 
-/// The RDB version of Valkey 9.
+/// The RDB version for sets with member expiries, which need Redis 8.12 or later.
+pub(crate) const VERSION_MEMBER_EXPIRY: u16 = 17;
+
+/// The RDB version of Valkey 9.0. All versions from this one on are Valkey's.
 const VERSION_VALKEY: u16 = 80;
 
 /// The size of the version and checksum after the value, in bytes.
 const FOOTER: usize = 10;
 
 /// The reason why a payload cannot be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Corrupt {
-    /// The version is unknown, or the checksum does not match.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Corrupt {
+    /// The checksum does not match, or an older format does not know the version.
+    #[error("its checksum is wrong")]
     Footer,
     /// The encoded value is malformed or inconsistent.
+    #[error("its value is damaged")]
     Value,
     /// Decoding the payload exceeds the command's budget.
+    #[error("its value is too large")]
     TooLarge,
+    /// The value has a type of this number.
+    #[error("it has the type with the number {0}, which meridian lacks")]
+    Type(u8),
+    /// The value is a path hash.
+    #[error("it is a path hash of Valkey, which meridian lacks")]
+    PathHash,
+    /// The value belongs to the module with this id.
+    #[error("it has the type {} (encoding {}), which meridian lacks", module::name(*.0), .0 & 1023)]
+    Module(u64),
+    /// The value is a compressed bitmap of this many bytes.
+    #[error("it is a compressed bitmap of {0} bytes, and a string can have at most 512 MB")]
+    LongBitmap(u64),
 }
+
+/// A member of a set, and its expiry as a Unix time in milliseconds.
+pub type PlainMember = (Vec<u8>, Option<u64>);
 
 /// A hash field: its name, its value, and its expiry as a Unix time in milliseconds.
 pub type PlainField = (Vec<u8>, Vec<u8>, Option<u64>);
@@ -71,6 +92,8 @@ pub enum Plain {
     List(Vec<Vec<u8>>),
     /// The members of a set.
     Set(Vec<Vec<u8>>),
+    /// The members of a set, at least one of which expires. See [`Plain::set_of`].
+    ExpiringSet(Vec<PlainMember>),
     /// The fields of a hash.
     Hash(Vec<PlainField>),
     /// Members with their scores.
@@ -97,7 +120,8 @@ pub struct PlainArray {
 /// A command that only the servers have which can hold the value of a payload; `None` if Redis 7.0 can.
 pub(crate) fn command_for(payload: &[u8]) -> Option<meridian_command::EngineCommand> {
     use meridian_command::EngineCommand as C;
-    match *payload.first()? {
+    match *read::without_metadata(payload).ok()?.first()? {
+        kind::SET_LISTPACK_EX | kind::SET_METADATA => Some(C::Spexpireat),
         kind::HASH_METADATA_EARLY..=kind::HASH_LISTPACK_EX => Some(C::Hpexpireat),
         kind::STREAM_LISTPACKS_4 => Some(C::Xcfgset),
         kind::STREAM_LISTPACKS_5 => Some(C::Xnack),
@@ -139,6 +163,16 @@ mod kind {
     pub(super) const STREAM_LISTPACKS_4: u8 = 26;
     pub(super) const STREAM_LISTPACKS_5: u8 = 27;
     pub(super) const ARRAY: u8 = 28;
+    /// Hashes that share their field names. A payload has the names, and a file refers to its templates.
+    pub(super) const HASH_TEMPLATE_LISTPACK: u8 = 29;
+    pub(super) const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
+    pub(super) const HASH_TEMPLATE_ARRAY: u8 = 31;
+    pub(super) const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
+    pub(super) const BITMAP: u8 = 33;
+    pub(super) const SET_LISTPACK_EX: u8 = 34;
+    pub(super) const SET_METADATA: u8 = 35;
+    /// Valkey's only type after [`HASH_VALKEY`], from which on its numbers are not those of Redis.
+    pub(super) const PATH_HASH_VALKEY: u8 = 23;
 }
 
 /// The RDB encoding of module values. A module id consists of nine 6-bit characters and an
@@ -153,9 +187,14 @@ mod module {
     pub(super) const FORM: u64 = 3;
     /// The opcode that ends a module value. The others each precede a part of that type.
     pub(super) const END: u64 = 0;
+    pub(super) const SIGNED: u64 = 1;
     pub(super) const UNSIGNED: u64 = 2;
+    pub(super) const FLOAT: u64 = 3;
     pub(super) const DOUBLE: u64 = 4;
     pub(super) const STRING: u64 = 5;
+
+    /// The bytes that name the class of a key's metadata. The parts of a module value follow them.
+    pub(super) const METADATA_CLASS_BYTES: usize = 4;
 
     /// Decodes the module name from a module id.
     pub(super) fn name(id: u64) -> String {

@@ -130,10 +130,14 @@ impl Translation {
 }
 
 impl Plain {
-    /// Converts the expiries of a hash's fields.
+    /// Converts the expiries of a hash's fields or a set's members.
     pub(crate) fn map_expiries(mut self, convert: impl Fn(u64) -> u64) -> Plain {
-        if let Plain::Hash(fields) = &mut self {
-            fields.iter_mut().for_each(|(.., expiry)| *expiry = expiry.map(&convert));
+        match &mut self {
+            Plain::Hash(fields) => fields.iter_mut().for_each(|(.., expiry)| *expiry = expiry.map(&convert)),
+            Plain::ExpiringSet(members) => {
+                members.iter_mut().for_each(|(_, expiry)| *expiry = expiry.map(&convert))
+            }
+            _ => {}
         }
         self
     }

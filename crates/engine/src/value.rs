@@ -279,6 +279,15 @@ macro_rules! collections {
                 }
             }
 
+            /// The fields or members that may expire, as the fields of a hash.
+            pub(crate) fn expiring_parts(&self) -> Option<&Hash> {
+                match self {
+                    ValueRef::Hash(hash) => Some(hash),
+                    ValueRef::Set(set) => set.expiring(),
+                    _ => None,
+                }
+            }
+
             /// See [`Collection::amount`].
             pub(crate) fn amount(&self) -> Amount {
                 match self {

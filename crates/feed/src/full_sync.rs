@@ -87,7 +87,8 @@ impl FullSync {
         let is_for_valkey = dialect == Dialect::Valkey && snapshot.rdb_version() >= VERSION_FIELD_EXPIRY;
         if is_for_valkey && snapshot.rdb_version() > VERSION_FIELD_EXPIRY {
             return Err(FeedFailure::Unavailable(
-                "the database has arrays or streams of Redis 8, which Valkey lacks".into(),
+                "the database has arrays, streams or expiring set members of Redis 8, which Valkey lacks"
+                    .into(),
             ));
         }
         let base = |ShardPosition { shard, index, slot_version, slots, .. }| ReplayBase {

@@ -137,6 +137,9 @@ fn needs_connection(command: Command) -> bool {
                 | C::ClientCaching
                 | C::ClientIdempotency
                 | C::ClientNoTouch
+                | C::HimportPrepare
+                | C::HimportDiscard
+                | C::HimportDiscardall
                 | C::ClientNoEvict
         )
     )

@@ -55,9 +55,11 @@ enum ConsumerArgument {
     Redis70,
     #[value(name = "redis-7.4", aliases = ["redis-8.0", "redis-8.2", "redis-8.4", "redis-8.6"])]
     Redis74,
-    #[value(name = "redis-8.8")]
+    #[value(name = "redis-8.8", alias = "redis-8.10")]
     Redis88,
-    #[value(name = "valkey-9", aliases = ["valkey-9.0", "valkey-9.1"])]
+    #[value(name = "redis-8.12")]
+    Redis812,
+    #[value(name = "valkey-9", aliases = ["valkey-9.0", "valkey-9.1", "valkey-9.2"])]
     Valkey9,
 }
 
@@ -67,6 +69,7 @@ impl From<ConsumerArgument> for RdbConsumer {
             ConsumerArgument::Redis70 => RdbConsumer::Redis70,
             ConsumerArgument::Redis74 => RdbConsumer::Redis74,
             ConsumerArgument::Redis88 => RdbConsumer::Redis88,
+            ConsumerArgument::Redis812 => RdbConsumer::Redis812,
             ConsumerArgument::Valkey9 => RdbConsumer::Valkey9,
         }
     }

@@ -10,6 +10,7 @@ mod cluster;
 pub(crate) mod config;
 mod consistency;
 mod debug;
+pub(crate) mod fieldsets;
 mod handshake;
 mod hot_keys;
 mod info;
@@ -121,6 +122,10 @@ fn answer(
         C::ClientReply => client::replies(context, args, reply)?,
         C::ClientNoEvict => client::no_evict(context, args, reply)?,
         C::ClientNoTouch => client::no_touch(context, args, reply)?,
+        C::ClientCapa => reply.ok(),
+        C::HimportPrepare | C::HimportDiscard | C::HimportDiscardall => {
+            context.session.fieldsets.execute(command, args, reply)?;
+        }
         C::Command => introspect::all(*args, reply)?,
         C::CommandCount => introspect::count(*args, reply)?,
         C::CommandList => introspect::list(*args, reply)?,

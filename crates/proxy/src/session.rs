@@ -83,6 +83,7 @@ pub(crate) struct Session {
     /// The role that the client has been shown for its database, on a listener whose role can change.
     pub(crate) role: Option<ReportedRole>,
     pub(crate) refused_writes: RefusedWrites,
+    pub(crate) fieldsets: crate::commands::fieldsets::Fieldsets,
     /// The probes that the client has sent to a Sentinel listener.
     pub(crate) handshake: Handshake,
 }
@@ -133,6 +134,7 @@ impl Session {
             replica: None,
             listener: Arc::default(),
             maintenance: MaintenanceSubscription::Off,
+            fieldsets: crate::commands::fieldsets::Fieldsets::default(),
             role: None,
             refused_writes: RefusedWrites::None,
             handshake: Handshake::default(),
@@ -525,6 +527,7 @@ impl Session {
         self.select(0);
         self.set_no_touch(false);
         self.set_no_evict(false);
+        drop(std::mem::take(&mut self.fieldsets));
         // A skip of the current command's reply still applies.
         self.silence = ReplyMode { skip: self.silence.skip, ..ReplyMode::default() };
         self.subscriptions = None;

@@ -5,6 +5,7 @@
 //! EXEC, because the cluster map may have changed. The shard's commands become one record. Local commands run after
 //! the shard has answered, and their replies are interleaved with the shard's in command order.
 
+mod guards;
 mod watch;
 
 use std::sync::{Arc, atomic::Ordering};
@@ -71,6 +72,8 @@ impl QueuedCommand {
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
     queued: Vec<QueuedCommand>,
+    /// An `EXEC-IF` for each condition of EXEC. They run first, and have no replies.
+    guards: Vec<QueuedCommand>,
     bytes: usize,
     /// The shard that the commands queued so far go to.
     shard: Option<ShardId>,
@@ -380,7 +383,7 @@ impl Transaction {
         }
         let mut records = Vec::new();
         let mut anywhere = false;
-        for queued in self.queued.iter().filter(|queued| queued.denied.is_none()) {
+        for queued in self.guards.iter().chain(&self.queued).filter(|queued| queued.denied.is_none()) {
             let command = match queued.command {
                 Command::Engine(command) => command,
                 Command::Proxy(command) => {

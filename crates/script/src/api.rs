@@ -25,7 +25,13 @@ const LOG_INSTRUCTIONS: usize = 1000;
 /// The Redis version that scripts see in a log entry of this format. Another value needs a new format, because every replica
 /// must replay a script with the same one.
 pub(crate) fn version(format: Format) -> &'static str {
-    if format.has(Feature::ScriptVersion) { "8.8.0" } else { "7.4.0" }
+    if format.has(Feature::ScriptServer) {
+        "8.10.0"
+    } else if format.has(Feature::ScriptVersion) {
+        "8.8.0"
+    } else {
+        "7.4.0"
+    }
 }
 
 /// Creates the `redis` table, for a result of [`version`].

@@ -124,6 +124,11 @@ impl Budget {
         work::stop_at(if is_mortal { end.min(work::done() + KILL_CHECK_WORK) } else { end }, end);
     }
 
+    /// The format of the run's log entry.
+    pub(crate) fn format(&self) -> Format {
+        self.format.get()
+    }
+
     /// Whether the limit applies to the counter in [`work`] rather than to `used`.
     fn counts_work(&self) -> bool {
         self.format.get().has(Feature::ScriptWork)

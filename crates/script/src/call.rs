@@ -15,7 +15,7 @@ use std::{
 };
 
 use meridian_command::{Command, Flags, Protocol, lookup, resolve};
-use meridian_topology::Format;
+use meridian_topology::{Feature, Format};
 use mlua::{Function, Lua, MultiValue, Value, ffi};
 use scoped_tls_hkt::scoped_thread_local;
 use smallvec::SmallVec;
@@ -322,6 +322,9 @@ impl Gate {
         })?;
         if !self.knows(command) {
             return Err(UNKNOWN.into());
+        }
+        if !command.spec().arity.admits(words.len()) && !self.budget.format().has(Feature::Redis812) {
+            return Err(WRONG_ARITY.into());
         }
         let flags = command.spec().flags;
         if flags.intersects(Flags::NOSCRIPT) {

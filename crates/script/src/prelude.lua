@@ -281,6 +281,9 @@ end
 local of_libraries = setmetatable({ redis = freeze(setmetatable(registering, missing)) }, missing)
 local library_env, library_meta = freeze(of_libraries)
 local of_functions = all()
+if native.has_server then
+  for _, globals in next, { of_scripts, of_libraries, of_functions } do globals.server = globals.redis end
+end
 of_functions._G, of_functions.KEYS, of_functions.ARGV = library_env, nil, nil
 
 -- The coroutine of the next runs. Its stack goes with it: that of the state would keep a size that a run has given it.

@@ -174,6 +174,8 @@ struct Dialect {
     /// The value of `redis.REDIS_VERSION`.
     version: &'static str,
     hashes_whole_strings: bool,
+    /// Whether `server` is a second name of `redis`, as in Valkey.
+    has_server: bool,
 }
 
 /// The values that `prelude.lua` returns.
@@ -195,6 +197,7 @@ impl Sandbox {
         let dialect = Dialect {
             version: api::version(terms.format),
             hashes_whole_strings: terms.format.has(Feature::FullStringHashes),
+            has_server: terms.format.has(Feature::ScriptServer),
         };
         let mut sandbox = match IDLE.take().filter(|idle| idle.dialect == dialect) {
             Some(sandbox) => sandbox,
@@ -227,6 +230,9 @@ impl Sandbox {
         budget.watch(&lua)?;
         let native = native(&lua, &budget, &random, &json)?;
         native.raw_set("redis", api::table(&lua, &gate, dialect.version)?)?;
+        if dialect.has_server {
+            native.raw_set("has_server", true)?;
+        }
         let registry = Rc::<Registry>::default();
         native.raw_set("register_function", library::register_function(&lua, &registry)?)?;
         let chunk = if PRELUDE.is_empty() {

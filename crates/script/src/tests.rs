@@ -121,14 +121,24 @@ fn only_a_long_run_is_reported_and_its_work_stays_the_same() {
 #[test]
 fn the_version_follows_the_format_of_the_entry() {
     let text = "return redis.REDIS_VERSION .. ' ' .. redis.REDIS_VERSION_NUM";
-    let newest = RunOptions { format: meridian_topology::Feature::ScriptVersion.format(), ..terms() };
+    let older = RunOptions { format: meridian_topology::Feature::ScriptVersion.format(), ..terms() };
+    let newest = RunOptions { format: Format::NEWEST, ..terms() };
     for _ in 0..2 {
         assert_eq!(run(text), "$12\r\n7.4.0 459776\r\n");
+        assert_eq!(run_with(&older, text, false), "$12\r\n8.8.0 526336\r\n");
         assert_eq!(
             run_with(&newest, text, false),
-            format!("$12\r\n{} 526336\r\n", meridian_command::REDIS_VERSION)
+            format!("$13\r\n{} 526848\r\n", meridian_command::REDIS_VERSION)
         );
     }
+}
+
+#[test]
+fn server_is_a_name_of_redis_from_its_format_on() {
+    let text = "return server == redis";
+    let newest = RunOptions { format: meridian_topology::Feature::ScriptServer.format(), ..terms() };
+    assert_eq!(run_with(&newest, text, false), ":1\r\n");
+    assert!(run(text).contains("nonexistent global variable 'server'"), "{}", run(text));
 }
 
 #[test]

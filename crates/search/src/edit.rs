@@ -51,7 +51,13 @@ pub fn apply(
     match command {
         C::FtCreate if found.is_some() => return Err(ReplyError::new("Index already exists")),
         C::FtCreate => {
-            if Schema::parse(words.0)?.has_later_options {
+            let schema = Schema::parse(words.0)?;
+            if schema.is_temporary {
+                format
+                    .require(Feature::TemporaryIndexes)
+                    .map_err(|incomplete| refusal!("ERR {incomplete}"))?;
+            }
+            if schema.has_later_options {
                 format.require(Feature::LiveSearch).map_err(|incomplete| refusal!("ERR {incomplete}"))?;
             }
             catalog.insert(checked(define(name, words.0)?)?);

@@ -36,6 +36,8 @@ pub struct Schema {
     pub(crate) skips_initial_scan: bool,
     /// Release 0.6 cannot read the definition.
     pub(crate) has_later_options: bool,
+    /// Release 0.7 cannot read the definition.
+    pub(crate) is_temporary: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -177,6 +179,7 @@ impl Schema {
             fields: Vec::new(),
             skips_initial_scan: false,
             has_later_options: false,
+            is_temporary: false,
         };
         let words = &mut Words(arguments);
         while !words.eat("SCHEMA") {
@@ -221,7 +224,12 @@ impl Schema {
                 self.stop_words = words.counted("STOPWORDS")?.0.iter().map(|word| folded(word)).collect();
                 self.has_own_stop_words = true;
             }
-            name @ ("FILTER" | "TEMPORARY" | "LANGUAGE_FIELD") => return Err(unsupported(name)),
+            name @ ("FILTER" | "LANGUAGE_FIELD") => return Err(unsupported(name)),
+            // No timer deletes documents here, so the index stays until it is dropped.
+            name @ "TEMPORARY" => {
+                words.within(name, 1, i64::MAX)?;
+                self.is_temporary = true;
+            }
             name if let Some(option) = ACCEPTED_OPTIONS.iter().find(|one| **one == name) => {
                 self.options.push(option)
             }

@@ -205,6 +205,13 @@ fn a_query_is_split_like_a_text() {
 }
 
 #[test]
+fn a_temporary_index_needs_positive_seconds() {
+    let parse = |seconds| Schema::parse(&words(&format!("ON JSON TEMPORARY {seconds} SCHEMA $.t AS t TAG")));
+    assert!(parse("31536000").is_ok());
+    assert!(["0", "-1", "soon", ""].into_iter().all(|seconds| parse(seconds).is_err()));
+}
+
+#[test]
 fn the_options_of_a_definition_apply() {
     let options = "LANGUAGE greek SCORE_FIELD s NOSTOPWORDS SKIPINITIALSCAN PAYLOAD_FIELD p INDEXALL ENABLE SCHEMA t TEXT";
     let mut database = Database::of("t TEXT", 1, &[]);

@@ -4,7 +4,7 @@ mod stream;
 
 use std::fmt;
 
-use meridian_engine::{Plain, PlainGroup};
+use meridian_engine::{PayloadError, Plain, PlainGroup};
 
 use crate::{DumpedKey, server::Fetched};
 
@@ -84,9 +84,9 @@ impl Tolerance {
     }
 
     fn in_value(self, source: &DumpedKey, target: &DumpedKey, soon_ms: u64) -> Option<Difference> {
-        let (Some(mut source), Some(mut target)) = (self.value(source, soon_ms), self.value(target, soon_ms))
-        else {
-            return Some(Difference::Unreadable("meridian lacks its type".to_owned()));
+        let (mut source, mut target) = match (self.value(source, soon_ms), self.value(target, soon_ms)) {
+            (Ok(source), Ok(target)) => (source, target),
+            (Err(reason), _) | (_, Err(reason)) => return Some(Difference::Unreadable(reason.to_string())),
         };
         if !matches!(source, Plain::Stream(_)) {
             return (!is_same_value(source, target, soon_ms)).then_some(Difference::Value);
@@ -102,8 +102,8 @@ impl Tolerance {
     }
 
     /// The value without the parts that may differ.
-    fn value(self, key: &DumpedKey, soon_ms: u64) -> Option<Plain> {
-        let mut value = normalized(Plain::of_payload(&key.payload)?, soon_ms);
+    fn value(self, key: &DumpedKey, soon_ms: u64) -> Result<Plain, PayloadError> {
+        let mut value = normalized(Plain::decode(&key.payload)?, soon_ms);
         match &mut value {
             Plain::Text(text) if text.starts_with(HYPERLOGLOG) && text.len() >= CACHED_COUNT.end => {
                 text[CACHED_COUNT].fill(0);
@@ -120,7 +120,7 @@ impl Tolerance {
             }
             _ => {}
         }
-        Some(value)
+        Ok(value)
     }
 }
 
@@ -132,10 +132,15 @@ fn is_same_value(own: Plain, arrived: Plain, soon: u64) -> bool {
     }
 }
 
-/// A value without the parts in which equal values may differ: the order of members, and fields that expire by `soon`.
+/// A value without the parts in which equal values may differ: the order of members, and fields and members that expire by `soon`.
 pub fn normalized(mut value: Plain, soon: u64) -> Plain {
     match &mut value {
         Plain::Set(members) => members.sort_unstable(),
+        Plain::ExpiringSet(members) => {
+            members.retain(|(_, expiry)| expiry.is_none_or(|at| at > soon));
+            members.sort_unstable();
+            return Plain::set_of(std::mem::take(members));
+        }
         Plain::SortedSet(members) => members.sort_unstable_by(|one, other| one.0.cmp(&other.0)),
         Plain::Hash(fields) => {
             fields.retain(|(.., expiry)| expiry.is_none_or(|at| at > soon));

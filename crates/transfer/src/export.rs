@@ -34,8 +34,10 @@ pub enum RdbConsumer {
     Redis70,
     /// Redis 7.4 to 8.6.
     Redis74,
-    /// Redis 8.8.
+    /// Redis 8.8 and 8.10.
     Redis88,
+    /// Redis 8.12.
+    Redis812,
     /// Valkey 9.
     Valkey9,
 }
@@ -43,11 +45,15 @@ pub enum RdbConsumer {
 impl RdbConsumer {
     /// The reason why this server cannot load a value, if any.
     fn refusal(self, value: &Plain, with_json: bool, with_bloom: bool) -> Option<&'static str> {
+        let has_redis_88 = matches!(self, RdbConsumer::Redis88 | RdbConsumer::Redis812);
         match value {
+            Plain::ExpiringSet(_) if self != RdbConsumer::Redis812 => {
+                Some("a set with expiring members needs Redis 8.12")
+            }
             Plain::Json(_) if !with_json => Some("a JSON document needs a module (--with-json)"),
             Plain::Bloom(_) if !with_bloom => Some("a Bloom filter needs RedisBloom (--with-bloom)"),
-            Plain::Array(_) if self != RdbConsumer::Redis88 => Some("an array needs Redis 8.8"),
-            Plain::Stream(stream) if stream.needs_redis_8() && self != RdbConsumer::Redis88 => {
+            Plain::Array(_) if !has_redis_88 => Some("an array needs Redis 8.8"),
+            Plain::Stream(stream) if stream.needs_redis_8() && !has_redis_88 => {
                 Some("a stream with the state of XADD IDMP or XNACK needs Redis 8.8")
             }
             Plain::Hash(fields)

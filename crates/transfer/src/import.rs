@@ -15,15 +15,13 @@ mod stream_state;
 pub(crate) mod values;
 pub(crate) mod write;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_client::{MastersBySlots, RedisUrl, RoutedRequest, ServerClient, ServerTls};
 use meridian_resp::Value;
 
-use crate::{
-    Difference, DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter, unheld,
-};
+use crate::{Difference, DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter};
 use compare::TargetClock;
 use guard::SourceState;
 pub use pieces::commands as building_commands;
@@ -119,7 +117,6 @@ impl Import {
             selection,
             is_live: source_before.is_some(),
             expected: None,
-            undecodable: BTreeMap::new(),
         };
         Ok(Import { source, contents, source_before, omissions, copier })
     }
@@ -217,8 +214,6 @@ struct KeyCopier {
     is_live: bool,
     /// `None` once it is certain that all keys will be compared.
     expected: Option<TargetCounters>,
-    /// The keys of a server that are left out, by numbered database, until it has told their types.
-    undecodable: BTreeMap<u64, Vec<Vec<u8>>>,
     clock: TargetClock,
     /// Keys in the source at the beginning.
     total: u64,
@@ -266,12 +261,6 @@ impl KeyCopier {
         })?;
         self.check_target()?;
         let SourceReader::Server(server) = source else { return Ok(self.expected.is_some()) };
-        for (db, names) in &self.undecodable {
-            let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
-            for (name, reason) in names.iter().zip(unheld::reasons_at(server, *db, &names)?) {
-                omissions.key(*db, name, reason);
-            }
-        }
         let Some(before) = source_before.filter(|_| self.expected.is_some()) else { return Ok(false) };
         // Keys of a slot that has moved may have escaped the scan. The comparison finds them, or reports the move.
         Ok(before.is_unchanged(server, done)? && guard::check_slots_at_rest(server, &slots).is_ok())
@@ -376,13 +365,7 @@ impl KeyCopier {
                     unverified.push(key);
                 }
                 Restored::NeedsPieces(value) => large.push((key, value)),
-                Restored::Undecodable(_) if self.is_live => {
-                    self.undecodable.entry(key.db).or_default().push(key.name);
-                }
-                Restored::Undecodable(error) => {
-                    let reason = unheld::reason_for_payload(&key.payload);
-                    omissions.key(key.db, &key.name, format!("{reason} ({error})"));
-                }
+                Restored::Undecodable(reason) => omissions.key(key.db, &key.name, reason),
             }
         }
         if !large.is_empty() {

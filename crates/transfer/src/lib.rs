@@ -15,7 +15,6 @@ mod footprint;
 mod import;
 mod omissions;
 mod staging;
-pub mod unheld;
 
 use std::sync::Arc;
 

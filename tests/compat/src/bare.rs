@@ -98,10 +98,16 @@ impl Bare {
     fn apply(&mut self, record: &[u8]) -> Vec<u8> {
         let applied = self.bare.apply(record, self.now_ms).expect("a section without a session is executed");
         self.entries.push(applied.entry);
-        self.events.extend(applied.effects.iter().filter_map(|effect| match effect {
-            Effect::Event { name, key, .. } => Some(format!("{name} {}", key.key.escape_ascii())),
-            _ => None,
-        }));
+        for effect in &applied.effects {
+            let Effect::Event { name, key, subkeys, .. } = effect else { continue };
+            self.events.push(format!("{name} {}", key.key.escape_ascii()));
+            if !subkeys.is_empty() {
+                // As on the channel `__subkeyevent`.
+                let with_length = |text: &[u8]| format!("{}:{}", text.len(), text.escape_ascii());
+                let subkeys: Vec<String> = subkeys.iter().map(|subkey| with_length(subkey)).collect();
+                self.events.push(format!("{name} {}|{}", with_length(&key.key), subkeys.join(",")));
+            }
+        }
         applied.reply
     }
 

@@ -10,7 +10,8 @@
 //! ["a", "k"]
 //! ```
 //!
-//! `@since 7.2` (anywhere) says that replies are those of that version of Redis and later, `@one-shard why` that they are
+//! `@since 7.2` (anywhere) says that replies are those of that version of Redis and later, `@since valkey 9.2` that only Valkey
+//! has the options, and `@one-shard why` that they are
 //! others where the keys are spread over several shards.
 //!
 //! `>` sends a command and the line below is its reply. `@wait n` lets n milliseconds pass, `@resp3` switches the

@@ -29,6 +29,14 @@ impl Redis {
         server.map(Redis)
     }
 
+    /// Like [`Redis::start`], with another program.
+    ///
+    /// # Panics
+    /// As [`Redis::start`].
+    pub fn of(program: &str) -> Option<Redis> {
+        RedisServer::of(program, &[]).expect("the server starts").map(Redis)
+    }
+
     /// A new connection.
     ///
     /// # Panics

@@ -16,8 +16,12 @@ mod engine;
 mod events;
 #[path = "oracle/hyperloglog.rs"]
 mod hyperloglog;
+#[path = "oracle/peers.rs"]
+mod peers;
 #[path = "oracle/random.rs"]
 mod random;
+#[path = "oracle/recorded.rs"]
+mod recorded;
 #[path = "oracle/table.rs"]
 mod table;
 #[path = "oracle/trials.rs"]
@@ -42,8 +46,11 @@ fn redis_knows_all(spec: &CommandSpec) -> bool {
 
 /// Whether a version is that of the installed Redis or older.
 fn is_of_redis(version: &str) -> bool {
-    version_of(version) <= INSTALLED
+    !version.starts_with(VALKEY) && version_of(version) <= INSTALLED
 }
+
+/// Begins the version of a case that only Valkey answers.
+const VALKEY: &str = "valkey ";
 
 /// The version that Debian has.
 const INSTALLED: [u32; 2] = [7, 0];

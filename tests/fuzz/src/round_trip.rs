@@ -48,6 +48,7 @@ fn keys(data: &VerifiedSnapshot) -> Vec<(DumpedKey, Plain)> {
         let Some(mut value) = Plain::of_payload(&key.payload) else { return Ok(()) };
         match &mut value {
             Plain::Set(members) => members.sort_unstable(),
+            Plain::ExpiringSet(members) => members.sort_unstable(),
             Plain::Hash(fields) => fields.sort_unstable(),
             Plain::SortedSet(members) => members.sort_unstable_by(|one, other| one.0.cmp(&other.0)),
             _ => {}

@@ -125,6 +125,7 @@ pub(crate) fn start_transactions(world: &Arc<World>, host: &str, router: &Arc<Ro
             tokio::spawn(workload::jobs::run(client()))
         }
         1 => tokio::spawn(workload::leases::run(client())),
+        2 if world.scenario.seed % 8 >= 4 => tokio::spawn(workload::moves::run(client())),
         _ => tokio::spawn(workload::bank::run(client())),
     };
 }

@@ -7,6 +7,7 @@ pub(crate) mod dead_waiters;
 pub(crate) mod jobs;
 pub(crate) mod leases;
 pub(crate) mod lists;
+pub(crate) mod moves;
 pub(crate) mod pipelines;
 pub(crate) mod queues;
 pub(crate) mod search;

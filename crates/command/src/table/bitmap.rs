@@ -1,8 +1,10 @@
 //! Rows of the bitmap commands.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
-    CommandSpec as Row, KeyFlags, KeySpec,
+    CommandSpec as Row, Flags, KeyFlags, KeySpec,
     doc::Arg,
     spec::Group::Bitmap,
 };
@@ -44,7 +46,8 @@ pub(super) const GETBIT: Row = Row::read("GETBIT", Bitmap, Exactly(3))
 pub(super) const BITCOUNT: Row = Row::read("BITCOUNT", Bitmap, AtLeast(2))
     .keys(READ_KEY)
     .args(&[KEY, Arg::block("index", &[Arg::integer("start"), Arg::integer("end"), UNIT]).optional()])
-    .doc("2.6.0", "Counts the bits that are set in a value or a part of it.", "O(N)");
+    .doc("2.6.0", "Counts the bits that are set in a value or a part of it.", "O(N)")
+    .differs("As in Valkey, `end` may be left out.");
 
 pub(super) const BITPOS: Row = Row::read("BITPOS", Bitmap, AtLeast(3))
     .keys(READ_KEY)
@@ -125,3 +128,39 @@ pub(super) const BITFIELD_RO: Row = Row::read("BITFIELD_RO", Bitmap, AtLeast(2))
             .multiple_token(),
     ])
     .doc("6.0.0", "Reads integers of any width inside a value.", "O(1) for each operation.");
+
+pub(super) const BITRANGEINTARRAY: Row = Row::read("BITRANGEINTARRAY", Bitmap, AtLeast(4))
+    .keys(READ_KEY)
+    .since(Feature::Redis812)
+    .args(&[
+        KEY,
+        Arg::integer("start"),
+        Arg::integer("end"),
+        UNIT,
+        Arg::integer("count").token("LIMIT").optional(),
+        Arg::word("zeros", "ZEROS").optional(),
+    ])
+    .doc("8.12.0", "Returns the offsets of the set or clear bits in a range.", "O(N)");
+
+const PLAIN_BITMAPS: &str =
+    "Redis sends it only to its replicas. The result is a string, as every bitmap here.";
+
+pub(super) const BITCONVERT: Row = Row::write("BITCONVERT", Bitmap, Exactly(2))
+    .keys(&[KeySpec::at(1, KeyFlags::READ_UPDATE)])
+    .denyoom()
+    .flags(Flags::NOSCRIPT)
+    .since(Feature::Redis812)
+    .system()
+    .args(&[KEY])
+    .doc("8.12.0", "Creates an empty bitmap, unless the key has one.", "O(1)")
+    .differs(PLAIN_BITMAPS);
+
+pub(super) const BITROAROP: Row = Row::write("BITROAROP", Bitmap, AtLeast(4))
+    .keys(BITOP.keys)
+    .denyoom()
+    .flags(Flags::NOSCRIPT)
+    .since(Feature::Redis812)
+    .system()
+    .args(BITOP.docs.args)
+    .doc("8.12.0", "Does the same as BITOP.", "O(N)")
+    .differs(PLAIN_BITMAPS);

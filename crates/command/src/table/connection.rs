@@ -271,3 +271,10 @@ pub(super) const CLIENT_UNBLOCK: Row = Row::local("CLIENT|UNBLOCK", Connection, 
 pub(super) const CLIENT_HELP: Row = Row::local("CLIENT|HELP", Connection, Exactly(2))
     .flags(Flags::ANYTIME)
     .doc("5.0.0", "Lists the subcommands of CLIENT.", "O(1)");
+
+pub(super) const CLIENT_CAPA: Row = Row::local("CLIENT|CAPA", Connection, AtLeast(3))
+    .flags(OWN)
+    .since(Feature::Redis812)
+    .args(&[Arg::string("capability").multiple()])
+    .doc("none", "Announces capabilities of the client, as in Valkey.", "O(1)")
+    .differs("It has no effect, because every node forwards writes.");

@@ -149,7 +149,9 @@ pub(super) const MOVE: Row = Row::write("MOVE", Generic, Exactly(3))
     .keys(&[KeySpec::at(1, KeyFlags::READ_UPDATE)])
     .fast()
     .args(&[KEY, Arg::integer("db")])
-    .doc("1.0.0", "Moves a key to another numbered database.", "O(1)");
+    .doc("1.0.0", "Moves a key to another numbered database.", "O(1)")
+    .further_options(&["REPLACE"])
+    .differs("Also takes Valkey's `REPLACE`.");
 
 pub(super) const SCAN: Row = Row::read("SCAN", Generic, AtLeast(2))
     .route(Route::Cursor, Merge::Single)

@@ -1,8 +1,10 @@
 //! Rows of the hash commands.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
-    CommandSpec as Row, KeyFlags, KeySpec,
+    CommandSpec as Row, Flags, KeyFlags, KeySpec,
     doc::Arg,
     spec::Group::Hash,
 };
@@ -330,3 +332,49 @@ pub(super) const HSETEX: Row = Row::write("HSETEX", Hash, AtLeast(6))
         .token("FIELDS"),
     ])
     .doc("8.0.0", "Sets fields with an expiry.", "O(N) where N is the number of fields that are set.");
+
+pub(super) const HIMPORT: Row = Row::container("HIMPORT", Hash).since(Feature::Redis812).doc(
+    "8.10.0",
+    "Holds commands that create hashes from values alone.",
+    "Depends on subcommand.",
+);
+
+/// The row of a command that changes the connection's fieldsets.
+const fn of_fieldsets(name: &'static str, arity: crate::Arity) -> Row {
+    Row::local(name, Hash, arity).flags(Flags::NOSCRIPT).since(Feature::Redis812)
+}
+
+const FIELDSET: Arg = Arg::string("fieldset-name");
+
+pub(super) const HIMPORT_PREPARE: Row = of_fieldsets("HIMPORT|PREPARE", AtLeast(4))
+    .tips(&["request_policy:all_shards"])
+    .args(&[FIELDSET, Arg::string("field").multiple()])
+    .doc(
+        "8.10.0",
+        "Gives a list of fields a name, for this connection.",
+        "O(N log(N)) where N is the number of fields.",
+    )
+    .differs("The fieldsets of a connection may take 1 MB.");
+
+pub(super) const HIMPORT_DISCARD: Row = of_fieldsets("HIMPORT|DISCARD", Exactly(3))
+    .tips(&["request_policy:all_shards"])
+    .args(&[FIELDSET])
+    .doc("8.10.0", "Removes one of the connection's fieldsets.", "O(1)");
+
+pub(super) const HIMPORT_DISCARDALL: Row = of_fieldsets("HIMPORT|DISCARDALL", Exactly(2))
+    .tips(&["request_policy:all_shards"])
+    .doc("8.10.0", "Removes all of the connection's fieldsets.", "O(N) where N is their number.");
+
+/// The proxy replaces the fieldset's name by its [fields](crate::fieldset).
+pub(super) const HIMPORT_SET: Row = Row::write("HIMPORT|SET", Hash, AtLeast(5))
+    .keys(&[KeySpec::at(2, KeyFlags::REPLACE)])
+    .denyoom()
+    .flags(Flags::NOSCRIPT)
+    .since(Feature::Redis812)
+    .args(&[KEY, FIELDSET, Arg::string("value").multiple()])
+    .doc(
+        "8.10.0",
+        "Replaces a hash with the fields of a fieldset and these values.",
+        "O(N) where N is the number of fields.",
+    )
+    .differs("Scripts cannot call it.");

@@ -281,7 +281,7 @@ pub fn resolve(call: &[&[u8]]) -> Result<(Command, usize), ReplyError> {
     let (entry, name_len) = named(call)?;
     let spec = entry.spec();
     match entry {
-        IndexEntry::Command(command) if spec.arity.admits(call.len()) => Ok((command, name_len)),
+        IndexEntry::Command(command) if spec.admits(name_len, &call[name_len..]) => Ok((command, name_len)),
         IndexEntry::Command(_) | IndexEntry::Container(_) => Err(ReplyError::wrong_arity(spec)),
     }
 }

@@ -156,3 +156,7 @@ pub(super) const RECEIVERS: Row = Row::internal("RECEIVERS", Exactly(2)).since(F
 /// Blocks until one of the keys has an element, and takes nothing: `condition key…`.
 pub(super) const TX_WAIT: Row =
     Row::internal("TX-WAIT", AtLeast(3)).flags(Flags::BLOCKING).since(Feature::Transactions);
+
+/// A condition of `EXEC`, before the commands of its transaction: `key IFEQ|IFNE|NX|XX value`. Replies whether it holds.
+pub(super) const EXEC_IF: Row =
+    Row::internal("EXEC-IF", Exactly(4)).keys(&[KeySpec::at(1, KeyFlags::READ)]).since(Feature::Redis812);

@@ -1,5 +1,7 @@
 //! Rows of the list commands.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
     CommandSpec as Row, Flags, KeyFlags, KeySpec,
@@ -245,4 +247,48 @@ pub(super) const BLMPOP: Row = Row::write("BLMPOP", List, AtLeast(5))
         "7.0.0",
         "Removes end elements of the first list that is not empty and returns them, or waits for some.",
         "O(N+M) where N is the number of keys and M the number of elements returned.",
+    );
+
+const FROM_END: Arg = Arg::one_of("wherefrom", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]);
+const TO_END: Arg = Arg::one_of("whereto", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]);
+const HOW_MANY: Arg = Arg::block(
+    "how-many",
+    &[
+        Arg::one_of(
+            "selector",
+            &[Arg::integer("count").token("COUNT"), Arg::integer("exactly").token("EXACTLY")],
+        ),
+        Arg::one_of("ordering", &[Arg::word("obo", "OBO"), Arg::word("bulk", "BULK")]),
+    ],
+)
+.optional();
+
+pub(super) const LMOVEM: Row = Row::write("LMOVEM", List, AtLeast(5))
+    .keys(&[KeySpec::at(1, KeyFlags::TAKE), KeySpec::at(2, KeyFlags::ADDS)])
+    .denyoom()
+    .since(Feature::Redis812)
+    .args(&[Arg::key("source", 0), Arg::key("destination", 1), FROM_END, TO_END, HOW_MANY])
+    .doc(
+        "8.10.0",
+        "Moves several elements from one list to another, and returns them.",
+        "O(N) where N is the number of elements moved.",
+    );
+
+pub(super) const BLMOVEM: Row = Row::write("BLMOVEM", List, AtLeast(6))
+    .keys(&[KeySpec::at(1, KeyFlags::TAKE), KeySpec::at(2, KeyFlags::ADDS)])
+    .denyoom()
+    .flags(Flags::BLOCKING)
+    .since(Feature::Redis812)
+    .args(&[
+        Arg::key("source", 0),
+        Arg::key("destination", 1),
+        FROM_END,
+        TO_END,
+        Arg::double("timeout"),
+        HOW_MANY,
+    ])
+    .doc(
+        "8.10.0",
+        "Moves several elements from one list to another and returns them, or waits for them.",
+        "O(N) where N is the number of elements moved.",
     );

@@ -1,5 +1,7 @@
 //! Rows of the set commands.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
     CommandSpec as Row, Flags, KeyFlags, KeySpec,
@@ -31,7 +33,9 @@ pub(super) const SISMEMBER: Row = Row::read("SISMEMBER", Set, Exactly(3))
     .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[KEY, Arg::string("member")])
-    .doc("1.0.0", "Tells whether something is a member of a set.", "O(1)");
+    .doc("1.0.0", "Tells whether something is a member of a set.", "O(1)")
+    .further_options(&["XX"])
+    .differs("Also takes Valkey's `XX`, with which a missing key gives -1.");
 
 pub(super) const SMISMEMBER: Row = Row::read("SMISMEMBER", Set, AtLeast(3))
     .keys(&[KeySpec::at(1, KeyFlags::READ)])
@@ -161,4 +165,122 @@ pub(super) const SSCAN: Row = Row::read("SSCAN", Set, AtLeast(3))
         "2.8.0",
         "Walks over the members of a set.",
         "O(1) for every call; O(N) for a whole walk, where N is the size of the set.",
+    );
+
+const MEMBERS: Arg =
+    Arg::block("members", &[Arg::integer("nummembers"), Arg::string("member").multiple()]).token("MEMBERS");
+const CONDITION: Arg = Arg::one_of(
+    "condition",
+    &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
+)
+.optional();
+const UPDATED_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::UPDATES)];
+const READ_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::READ)];
+const PER_MEMBER: &str = "O(N) where N is the number of members named.";
+
+/// The row of a command that changes the expiries of members.
+const fn expiry_write(name: &'static str, arity: u16, summary: &'static str) -> Row {
+    Row::write(name, Set, AtLeast(arity))
+        .keys(UPDATED_KEY)
+        .fast()
+        .since(Feature::Redis812)
+        .doc("8.12.0", summary, PER_MEMBER)
+}
+
+/// The row of a command that reads the expiries of members.
+const fn expiry_read(name: &'static str, summary: &'static str) -> Row {
+    Row::read(name, Set, AtLeast(5))
+        .keys(READ_KEY)
+        .fast()
+        .since(Feature::Redis812)
+        .args(&[KEY, MEMBERS])
+        .doc("8.12.0", summary, PER_MEMBER)
+}
+
+pub(super) const SEXPIRE: Row = expiry_write("SEXPIRE", 6, "Makes members expire after a number of seconds.")
+    .args(&[KEY, Arg::integer("seconds"), CONDITION, MEMBERS]);
+
+pub(super) const SPEXPIRE: Row =
+    expiry_write("SPEXPIRE", 6, "Makes members expire after a number of milliseconds.").args(&[
+        KEY,
+        Arg::integer("milliseconds"),
+        CONDITION,
+        MEMBERS,
+    ]);
+
+pub(super) const SEXPIREAT: Row =
+    expiry_write("SEXPIREAT", 6, "Makes members expire at a Unix time in seconds.").args(&[
+        KEY,
+        Arg::unix_time("unix-time-seconds"),
+        CONDITION,
+        MEMBERS,
+    ]);
+
+pub(super) const SPEXPIREAT: Row =
+    expiry_write("SPEXPIREAT", 6, "Makes members expire at a Unix time in milliseconds.").args(&[
+        KEY,
+        Arg::unix_time("unix-time-milliseconds"),
+        CONDITION,
+        MEMBERS,
+    ]);
+
+pub(super) const STTL: Row =
+    expiry_read("STTL", "Returns the seconds until members expire.").tips(&["nondeterministic_output"]);
+
+pub(super) const SPTTL: Row =
+    expiry_read("SPTTL", "Returns the milliseconds until members expire.").tips(&["nondeterministic_output"]);
+
+pub(super) const SEXPIRETIME: Row =
+    expiry_read("SEXPIRETIME", "Returns the Unix time in seconds at which members expire.");
+
+pub(super) const SPEXPIRETIME: Row =
+    expiry_read("SPEXPIRETIME", "Returns the Unix time in milliseconds at which members expire.");
+
+pub(super) const SPERSIST: Row =
+    expiry_write("SPERSIST", 5, "Removes the expiry of members.").args(&[KEY, MEMBERS]);
+
+pub(super) const SADDEX: Row =
+    expiry_write("SADDEX", 5, "Adds members to a set, and sets their expiry.").denyoom().args(&[
+        KEY,
+        Arg::one_of("condition", &[Arg::word("mnx", "MNX"), Arg::word("mxx", "MXX")]).optional(),
+        Arg::one_of(
+            "expiration",
+            &[
+                Arg::integer("seconds").token("EX"),
+                Arg::integer("milliseconds").token("PX"),
+                Arg::unix_time("unix-time-seconds").token("EXAT"),
+                Arg::unix_time("unix-time-milliseconds").token("PXAT"),
+                Arg::word("keepttl", "KEEPTTL"),
+            ],
+        )
+        .optional(),
+        MEMBERS,
+    ]);
+
+pub(super) const SUNIONCARD: Row = Row::read("SUNIONCARD", Set, AtLeast(3))
+    .flags(Flags::MOVABLE_KEYS)
+    .keys(&[KeySpec::counted(1, KeyFlags::READ)])
+    .since(Feature::Redis812)
+    .args(&[
+        Arg::integer("numkeys"),
+        KEY.multiple(),
+        Arg::word("approx", "APPROX").optional(),
+        Arg::integer("limit").token("LIMIT").optional(),
+    ])
+    .doc(
+        "8.10.0",
+        "Counts the members of the union of sets.",
+        "O(N) where N is the number of members of all sets.",
+    )
+    .differs("The count is exact also with `APPROX`.");
+
+pub(super) const SDIFFCARD: Row = Row::read("SDIFFCARD", Set, AtLeast(3))
+    .flags(Flags::MOVABLE_KEYS)
+    .keys(&[KeySpec::counted(1, KeyFlags::READ)])
+    .since(Feature::Redis812)
+    .args(&[Arg::integer("numkeys"), KEY.multiple(), Arg::integer("limit").token("LIMIT").optional()])
+    .doc(
+        "8.10.0",
+        "Counts the members of the first set that none of the others has.",
+        "O(N) where N is the number of members of all sets.",
     );

@@ -72,10 +72,12 @@ enum ReadOption {
 
 /// The options of XREAD and XREADGROUP with their positions, up to STREAMS or the first unknown word.
 fn read_options(call: &[&[u8]]) -> impl Iterator<Item = (ReadOption, usize)> {
-    const OPTIONS: [(&[u8], ReadOption, usize); 6] = [
+    const OPTIONS: [(&[u8], ReadOption, usize); 8] = [
         (b"BLOCK", ReadOption::Block, 2),
         (b"STREAMS", ReadOption::Streams, usize::MAX),
         (b"COUNT", ReadOption::Other, 2),
+        (b"MAXCOUNT", ReadOption::Other, 2),
+        (b"MAXSIZE", ReadOption::Other, 2),
         (b"CLAIM", ReadOption::Other, 2),
         (b"NOACK", ReadOption::Other, 1),
         (b"GROUP", ReadOption::Other, 3),
@@ -161,7 +163,7 @@ pub(super) const XREAD: Row = Row::read("XREAD", Stream, AtLeast(4))
         "5.0.0",
         "Returns entries of several streams behind given ids, and waits for some if it is told to.",
         "O(N) where N is the number of entries returned.",
-    );
+    ).differs("Takes `MAXCOUNT` and `MAXSIZE` of Redis 8.10, which `COMMAND DOCS` does not list. `MAXSIZE` counts the bytes of the entries alone.");
 
 pub(super) const XREADGROUP: Row = Row::write("XREADGROUP", Stream, AtLeast(7))
     .keys(&[streams(4)])
@@ -178,7 +180,7 @@ pub(super) const XREADGROUP: Row = Row::write("XREADGROUP", Stream, AtLeast(7))
         "5.0.0",
         "Gives a consumer of a group new entries, or those again that it has not acknowledged.",
         "O(N log P) where N is the number of entries returned and P how many are not acknowledged.",
-    );
+    ).differs("Takes `MAXCOUNT` and `MAXSIZE` of Redis 8.10, which `COMMAND DOCS` does not list. `MAXSIZE` counts the bytes of the entries alone.");
 
 pub(super) const XACK: Row =
     Row::write("XACK", Stream, AtLeast(4)).keys(UPDATED_KEY).fast().args(&[KEY, GROUP, IDS]).doc(

@@ -24,7 +24,11 @@ pub(super) const MULTI: Row = Row::local("MULTI", Transactions, Exactly(1)).flag
 pub(super) const EXEC: Row = Row::local("EXEC", Transactions, Exactly(1))
     .flags(Flags::ANYTIME.union(Flags::NOSCRIPT).union(Flags::SKIP_SLOWLOG))
     .doc("1.2.0", "Executes the commands of the transaction.", "Depends on commands in the transaction.")
-    .differs(ONE_SHARD);
+    .further_options(&["IFEQ", "IFNE", "NX", "XX"])
+    .differs(
+        "Keys of several shards need a database with `--cross-shard atomic` or `unordered`. Also takes Valkey's \
+         conditions `IFEQ key value`, `IFNE key value`, `NX key` and `XX key`, for which the user must be allowed to `GET` the key.",
+    );
 
 pub(super) const DISCARD: Row = Row::local("DISCARD", Transactions, Exactly(1)).flags(ANYTIME).fast().doc(
     "2.0.0",

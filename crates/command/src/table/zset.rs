@@ -1,5 +1,7 @@
 //! Rows of the sorted set commands.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
     CommandSpec as Row, Flags, KeyFlags, KeySpec,
@@ -136,7 +138,8 @@ pub(super) const ZRANGE: Row = Row::read("ZRANGE", SortedSet, AtLeast(4))
         "1.2.0",
         "Returns a range of a sorted set, by position, score or member.",
         "O(log(N)+M) where N is the size of the sorted set and M the number of members returned.",
-    );
+    )
+    .differs("Also takes Valkey's `XX`, with which a missing key gives nil.");
 
 pub(super) const ZRANGESTORE: Row = Row::write("ZRANGESTORE", SortedSet, AtLeast(5))
     .keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::at(2, KeyFlags::READ)])
@@ -174,7 +177,8 @@ pub(super) const ZRANGEBYSCORE: Row = Row::read("ZRANGEBYSCORE", SortedSet, AtLe
         "1.0.5",
         "Returns the members of a sorted set whose scores are in a range.",
         "O(log(N)+M) where N is the size of the sorted set and M the number of members returned.",
-    );
+    )
+    .differs("Also takes Valkey's `XX`, with which a missing key gives nil.");
 
 pub(super) const ZREVRANGEBYSCORE: Row = Row::read("ZREVRANGEBYSCORE", SortedSet, AtLeast(4))
     .keys(&[KeySpec::at(1, KeyFlags::READ)])
@@ -192,7 +196,8 @@ pub(super) const ZREVRANGEBYSCORE: Row = Row::read("ZREVRANGEBYSCORE", SortedSet
         "2.2.0",
         "Returns the members of a sorted set whose scores are in a range, highest first.",
         "O(log(N)+M) where N is the size of the sorted set and M the number of members returned.",
-    );
+    )
+    .differs("Also takes Valkey's `XX`, with which a missing key gives nil.");
 
 pub(super) const ZRANGEBYLEX: Row = Row::read("ZRANGEBYLEX", SortedSet, AtLeast(4))
     .keys(&[KeySpec::at(1, KeyFlags::READ)])
@@ -209,7 +214,8 @@ pub(super) const ZRANGEBYLEX: Row = Row::read("ZRANGEBYLEX", SortedSet, AtLeast(
         "2.8.9",
         "Returns the members of a sorted set that are in a lexicographical range.",
         "O(log(N)+M) where N is the size of the sorted set and M the number of members returned.",
-    );
+    )
+    .differs("Also takes Valkey's `XX`, with which a missing key gives nil.");
 
 pub(super) const ZREVRANGEBYLEX: Row = Row::read("ZREVRANGEBYLEX", SortedSet, AtLeast(4))
     .keys(&[KeySpec::at(1, KeyFlags::READ)])
@@ -226,7 +232,8 @@ pub(super) const ZREVRANGEBYLEX: Row = Row::read("ZREVRANGEBYLEX", SortedSet, At
         "2.8.9",
         "Returns the members of a sorted set that are in a lexicographical range, last first.",
         "O(log(N)+M) where N is the size of the sorted set and M the number of members returned.",
-    );
+    )
+    .differs("Also takes Valkey's `XX`, with which a missing key gives nil.");
 
 pub(super) const ZREVRANGE: Row = Row::read("ZREVRANGE", SortedSet, AtLeast(4))
     .keys(&[KeySpec::at(1, KeyFlags::READ)])
@@ -241,7 +248,8 @@ pub(super) const ZREVRANGE: Row = Row::read("ZREVRANGE", SortedSet, AtLeast(4))
         "1.2.0",
         "Returns a range of a sorted set by position, highest score first.",
         "O(log(N)+M) where N is the size of the sorted set and M the number of members returned.",
-    );
+    )
+    .differs("Also takes Valkey's `XX`, with which a missing key gives nil.");
 
 pub(super) const ZREMRANGEBYRANK: Row = Row::write("ZREMRANGEBYRANK", SortedSet, Exactly(4))
     .keys(&[KeySpec::at(1, KeyFlags::RW.union(KeyFlags::DELETE))])
@@ -337,7 +345,8 @@ pub(super) const ZSCAN: Row = Row::read("ZSCAN", SortedSet, AtLeast(3))
         "2.8.0",
         "Walks the members of a sorted set, a chunk at a time.",
         "O(1) for each chunk, O(N) for the walk, where N is the size of the sorted set.",
-    );
+    )
+    .differs("Also takes Valkey's `NOSCORES`.");
 
 pub(super) const ZUNION: Row = Row::read("ZUNION", SortedSet, AtLeast(3))
     .keys(&[KeySpec::counted(1, KeyFlags::READ)])
@@ -425,3 +434,51 @@ pub(super) const ZDIFFSTORE: Row = Row::write("ZDIFFSTORE", SortedSet, AtLeast(4
 .keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::counted(2, KeyFlags::READ)]).denyoom().flags(Flags::MOVABLE_KEYS)
 .args(&[Arg::key("destination", 0), Arg::integer("numkeys"), Arg::key("key", 1).multiple()])
 .doc("6.2.0", "Stores the members of a sorted set that are in none of the others.", "O(L+(N-K)log(N)) where L is the sum of their sizes, N the size of the first and K the size of the result.");
+
+const MOVE_KEYS: &[KeySpec] = &[KeySpec::at(1, KeyFlags::TAKE), KeySpec::at(2, KeyFlags::UPDATES)];
+
+/// The row of a command that moves members between sorted sets.
+const fn moving(name: &'static str, arity: u16, summary: &'static str) -> Row {
+    Row::write(name, SortedSet, AtLeast(arity)).keys(MOVE_KEYS).denyoom().since(Feature::Redis812).doc(
+        "8.12.0",
+        summary,
+        "O(M log(N)) where N is the size of the sorted sets and M the number of members moved.",
+    )
+}
+
+pub(super) const ZMOVE: Row =
+    moving("ZMOVE", 4, "Moves the lowest or highest members, or a range of scores, to another sorted set.")
+        .args(&[
+            Arg::key("source", 0),
+            Arg::key("destination", 1),
+            Arg::one_of(
+                "where",
+                &[
+                    Arg::word("min", "MIN"),
+                    Arg::word("max", "MAX"),
+                    Arg::block("byscore", &[Arg::double("score-min"), Arg::double("score-max")])
+                        .token("BYSCORE"),
+                ],
+            ),
+            Arg::integer("count").token("COUNT").optional(),
+        ]);
+
+pub(super) const BZMOVE: Row =
+    moving("BZMOVE", 5, "Moves the lowest or highest members to another sorted set, or waits for one.")
+        .flags(Flags::BLOCKING)
+        .args(&[
+            Arg::key("source", 0),
+            Arg::key("destination", 1),
+            Arg::one_of("where", &[Arg::word("min", "MIN"), Arg::word("max", "MAX")]),
+            Arg::double("timeout"),
+            Arg::integer("count").token("COUNT").optional(),
+        ]);
+
+pub(super) const ZMOVEMEMBER: Row =
+    moving("ZMOVEMEMBER", 6, "Moves named members to another sorted set, with their scores.").args(&[
+        Arg::key("source", 0),
+        Arg::key("destination", 1),
+        Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")]).optional(),
+        Arg::block("members", &[Arg::integer("num-members"), Arg::string("member").multiple()])
+            .token("MEMBERS"),
+    ]);

@@ -112,9 +112,27 @@ impl<'a> Record<'a> {
         (keys.len() == ids.len()).then_some([options, keys, ids])
     }
 
-    /// The records that each read one of the [streams](Record::streams) of this one.
+    /// The value of the last option with this name, in a read of [streams](Record::streams).
+    pub fn stream_option(&self, name: &[u8]) -> Option<&'a [u8]> {
+        let [mut options, ..] = self.streams()?;
+        let mut found = None;
+        while let [option, value, ..] = options {
+            let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
+            found = is(name).then_some(*value).or(found);
+            options = options.get(if is(b"GROUP") { 3 } else { 2 - usize::from(is(b"NOACK")) }..)?;
+        }
+        found
+    }
+
+    /// Whether a read of [streams](Record::streams) has a limit for all of them together.
+    pub fn limits_all_streams(&self) -> bool {
+        self.stream_option(b"MAXCOUNT").or_else(|| self.stream_option(b"MAXSIZE")).is_some()
+    }
+
+    /// The records that each read one of the [streams](Record::streams) of this one. `None` also if each read depends on
+    /// the earlier ones.
     pub fn by_stream(&self) -> Option<Vec<u8>> {
-        let [options, keys, ids] = self.streams()?;
+        let [options, keys, ids] = self.streams().filter(|_| !self.limits_all_streams())?;
         let read = |(key, id)| super::record_as(self.head, self.manner, &[options, &[key, id]].concat());
         Some(keys.iter().copied().zip(ids.iter().copied()).flat_map(read).collect())
     }

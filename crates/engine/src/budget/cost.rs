@@ -208,6 +208,7 @@ fn reply_of(command: C) -> Reply {
         C::Zpopmin | C::Zpopmax | C::Zmpop | C::Bzpopmin | C::Bzpopmax | C::Bzmpop => Reply::Removed,
         C::Get | C::Getex | C::Getrange | C::Substr | C::Hget | C::Lindex | C::Arget => Reply::OneValue,
         C::Lmove | C::Blmove | C::Rpoplpush | C::Brpoplpush => Reply::OneValue,
+        C::Lmovem | C::Blmovem | C::Zmove | C::Bzmove | C::Zmovemember => Reply::Removed,
         C::Hgetex | C::Xreadgroup | C::Xclaim | C::Xautoclaim => Reply::Stored,
         _ => Reply::Other,
     }

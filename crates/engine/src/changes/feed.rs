@@ -2,7 +2,7 @@
 //!
 //! Times in the commands are absolute. The receiver must not expire keys by its own clock while it lags, so it should
 //! get the commands as a replica. Records of commands that Redis 7.0 lacks need a server that has these: expiring hash
-//! fields, JSON, arrays, and the stream commands and options of Redis 8.
+//! fields and set members, JSON, arrays, and the stream commands and options of Redis 8.
 
 use meridian_topology::are_all_slots;
 use smallvec::SmallVec;

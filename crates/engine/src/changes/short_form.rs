@@ -1,7 +1,7 @@
 //! Defines the commands that may stand for a change, and lets handlers write them.
 //!
 //! The result of a short form depends only on its arguments and its key's value: not on the time, random numbers,
-//! settings, the entry's format, the value's encoding, or hash fields that have expired. Archives outlive releases, so
+//! settings, the entry's format, the value's encoding, or fields and members that have expired. Archives outlive releases, so
 //! a later version must keep the effect of these commands.
 
 use meridian_command::{Args, EngineCommand};
@@ -42,7 +42,7 @@ pub(crate) fn is_short_form(command: EngineCommand) -> bool {
     is_self_contained(command)
         || matches!(
             command,
-            C::Pexpireat | C::Persist | C::Rename | C::Hpexpireat | C::Hpersist
+            C::Pexpireat | C::Persist | C::Rename | C::Hpexpireat | C::Hpersist | C::Spexpireat | C::Spersist
                 | C::Lpop | C::Rpop | C::Zpopmin | C::Zpopmax | C::Zremrangebyrank
                 | C::Xadd | C::Xtrim | C::Xclaim | C::XgroupCreate | C::XgroupSetid
                 | C::Xcfgset | C::Xidmprecord

@@ -108,7 +108,7 @@ fn handle(
     }
     let meter = writer.meter();
     let admitted = cost::admit(meter, command, args, is_nested, || writer.reader())?;
-    if writer.has_remote_keys()
+    if writer.is_scratch()
         && let Some(answered) = remote::answer(writer, (call.head, call.manner), args, reply)
     {
         return answered;
@@ -249,7 +249,7 @@ fn check(call: &Call<'_>) -> Result<(), ReplyError> {
         return Err(ReplyError::DB_OUT_OF_RANGE);
     }
     let spec = call.head.command.spec();
-    if !spec.arity.admits(call.args().len() + name_words(call.head.command)) {
+    if !spec.admits(name_words(call.head.command), call.args().as_slice()) {
         return Err(ReplyError::wrong_arity(spec));
     }
     Ok(())

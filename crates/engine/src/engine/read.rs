@@ -179,7 +179,7 @@ impl Engine {
             }
             rest = &rest[call.bytes.len()..];
             reader.expect_key(located.next_if(|(key, _)| key.as_ptr() <= rest.as_ptr()));
-            if let Some(error) = fence::refusal(fence, None, &call) {
+            if let Some(error) = fence::refusal(fence, reader.format(), None, &call) {
                 framed(&meter, &call, replies, |_| Err(error));
                 meter.take();
                 continue;

@@ -327,7 +327,7 @@ fn defers_for_lock(writer: &mut Writer<'_>, head: &SectionHead, replies: &mut Ve
 #[inline]
 fn refusal(writer: &mut Writer<'_>, pass: Option<&FencePass>, call: &Call<'_>) -> Option<ReplyError> {
     let token = pass.map(|pass| pass.token).filter(|token| !fence::writes_beside_clients(writer, *token));
-    if let Some(error) = fence::refusal(writer.fence(), token, call) {
+    if let Some(error) = fence::refusal(writer.fence(), writer.format(), token, call) {
         exec::end_watches_of(writer, call);
         return Some(error);
     }

@@ -13,13 +13,13 @@ const COUNT: usize = 10;
 pub(crate) struct ScanOptions<'a> {
     pub(crate) count: usize,
     pattern: Option<&'a [u8]>,
-    /// NOVALUES: return only the field names of a hash.
+    /// NOVALUES or NOSCORES: return only the names.
     pub(crate) no_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
-    /// Parses the options after the cursor. NOVALUES is accepted only with `of_a_hash`.
-    pub(crate) fn read(args: Args<'a>, of_a_hash: bool) -> Result<ScanOptions<'a>, ReplyError> {
+    /// Parses the options after the cursor. `names_only` is the command's option that omits the values, if it has one.
+    pub(crate) fn read(args: Args<'a>, names_only: Option<&[u8]>) -> Result<ScanOptions<'a>, ReplyError> {
         let mut options = ScanOptions { count: COUNT, pattern: None, no_values: false };
         let mut rest = args.as_slice();
         while let [option, after @ ..] = rest {
@@ -35,13 +35,11 @@ impl<'a> ScanOptions<'a> {
                     options.pattern = Some(pattern).copied().filter(|pattern| *pattern != b"*");
                     after
                 }
-                after if is(b"NOVALUES") => {
-                    if !of_a_hash {
-                        return Err(ReplyError::NOVALUES_OF_NO_HASH);
-                    }
+                after if names_only.is_some_and(is) => {
                     options.no_values = true;
                     after
                 }
+                _ if is(b"NOVALUES") => return Err(ReplyError::NOVALUES_OF_NO_HASH),
                 _ => return Err(ReplyError::SYNTAX),
             };
         }

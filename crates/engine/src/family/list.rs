@@ -2,6 +2,7 @@
 
 mod blocking;
 mod modify;
+pub(crate) mod move_many;
 mod pop;
 mod push;
 mod read;
@@ -9,6 +10,7 @@ mod transfer;
 
 pub(crate) use blocking::{blmove, blmpop, blpop, brpop, brpoplpush};
 pub(crate) use modify::{linsert, lrem, lset, ltrim};
+pub(crate) use move_many::{blmovem, lmovem};
 pub(crate) use pop::{lmpop, lpop, rpop};
 pub(crate) use push::{lpush, lpushx, rpush, rpushx};
 pub(crate) use read::{lindex, llen, lpos, lrange};

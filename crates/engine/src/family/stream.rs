@@ -11,6 +11,7 @@ pub(crate) mod info;
 pub(crate) mod nack;
 pub(crate) mod pending;
 mod plan;
+mod quota;
 pub(crate) mod range;
 pub(crate) mod read;
 mod record;

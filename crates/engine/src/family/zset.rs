@@ -9,6 +9,7 @@ mod range;
 mod read;
 mod remove;
 mod scan;
+pub(crate) mod transfer;
 
 pub(crate) use add::{zadd, zincrby};
 pub(crate) use combine::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
@@ -20,6 +21,7 @@ pub(crate) use range::{
 pub(crate) use read::{zcard, zcount, zlexcount, zmscore, zrank, zrevrank, zscore};
 pub(crate) use remove::{zrem, zremrangebylex, zremrangebyrank, zremrangebyscore};
 pub(crate) use scan::zscan;
+pub(crate) use transfer::{bzmove, zmove, zmovemember};
 
 use meridian_command::{
     Protocol, ReplyWriter,

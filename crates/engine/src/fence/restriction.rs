@@ -4,7 +4,7 @@
 //! over again therefore refuses them. The results are replicated, so a change of these rules needs a new format.
 
 use meridian_command::{EngineCommand, Group, ReplyError};
-use meridian_topology::ServerVersion;
+use meridian_topology::{Feature, Format, ServerVersion};
 
 use crate::rdb;
 
@@ -15,7 +15,19 @@ type Version = [u8; 2];
 const FORK: Version = [7, 2];
 
 /// The error for a write that `server` lacks, or whose option or value it lacks.
-pub(super) fn refusal(server: ServerVersion, command: EngineCommand, args: &[&[u8]]) -> Option<ReplyError> {
+pub(super) fn refusal(
+    server: ServerVersion,
+    format: Format,
+    command: EngineCommand,
+    args: &[&[u8]],
+) -> Option<ReplyError> {
+    if server.is_valkey
+        && server.version >= [9, 2]
+        && format.has(Feature::Redis812)
+        && is_new_in_valkey_92(command, args)
+    {
+        return None;
+    }
     let name = || command.spec().name.replace('|', " ");
     let lacking = match args {
         _ if !has_command(server, command) => name(),
@@ -32,6 +44,15 @@ pub(super) fn refusal(server: ServerVersion, command: EngineCommand, args: &[&[u
         }
     };
     Some(ReplyError::source_lacks(&server.to_string(), &lacking))
+}
+
+/// Whether Valkey 9.2 has added this write.
+fn is_new_in_valkey_92(command: EngineCommand, args: &[&[u8]]) -> bool {
+    match command {
+        EngineCommand::Xackdel | EngineCommand::Xdelex => true,
+        EngineCommand::Set => newer_option(command, args).is_some_and(|(option, ..)| option == "IFNE"),
+        _ => false,
+    }
 }
 
 /// Whether a server has a feature of this version of Redis, which Valkey may have added on its own.

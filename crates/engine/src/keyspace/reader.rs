@@ -410,7 +410,13 @@ impl<'a> Reader<'a> {
         let wanted = self.database.map_or(0, |database| database.events(&self.shared.settings));
         if is_wanted(wanted, EventClass::Missed) {
             let key = KeyAt { database: DatabaseId(self.id), db_index: self.db_index, key: key.into() };
-            let miss = Effect::Event { class: EventClass::Missed, name: "keymiss", key, wanted };
+            let miss = Effect::Event {
+                class: EventClass::Missed,
+                name: "keymiss",
+                key,
+                subkeys: Vec::new(),
+                wanted,
+            };
             self.misses.borrow_mut().push(miss);
         }
     }

@@ -13,7 +13,6 @@ use super::{
 };
 use crate::{
     budget::tally,
-    changes::Recorder,
     effect::{Effect, EventClass, KeyAt},
     slot_move::Change,
     value::ValueRef,
@@ -176,11 +175,29 @@ fn drop_parts(
     let record = table.at_mut(position);
     let size = record.heap_size();
     let old = dues(record);
+    let (class, event, removal) = match record.value() {
+        ValueRef::Set(_) => (EventClass::Set, "sexpired", EngineCommand::Srem),
+        _ => (EventClass::Hash, "hexpired", EngineCommand::Hdel),
+    };
+    // A value whose parts have all expired is removed as a whole, which is cheap however many parts it has. Events that
+    // name the parts would make that expensive.
+    let names_parts = shared.effects.wants_subkeys(class);
+    let stays = record.has_parts(now_ms) || names_parts;
+    let is_listed = stays && (names_parts || shared.changes.is_on());
+    let (names, _) =
+        tally::aside(|| if is_listed { expired_parts(record, now_ms, parts_max) } else { Vec::new() });
+    let names = names.iter().map(Vec::as_slice);
     if shared.changes.is_on() {
-        tally::aside(|| record_parts(&mut shared.changes, due.db_index, record, now_ms, parts_max));
+        tally::aside(|| match stays {
+            true => shared.changes.commands(due.db_index, record.key(), |form| {
+                if names.len() > 0 {
+                    form.command(removal).args(names.clone());
+                }
+            }),
+            false => shared.changes.delete(due.db_index, record.key()),
+        });
     }
-    // A value whose parts have all expired is removed as a whole, which is cheap however many parts it has.
-    let (parts, empty, expired) = if record.has_parts(now_ms) {
+    let (parts, empty, expired) = if stays {
         let (parts, empty) = record.reclaim_parts(now_ms, parts_max);
         (parts, empty, parts)
     } else {
@@ -194,7 +211,7 @@ fn drop_parts(
     keyspace.dues_changed(old, new);
     shared.key_changed(due.database, due.db_index, &key);
     let at = || KeyAt { database: DatabaseId(due.database), db_index: due.db_index, key: key.clone() };
-    shared.effects.event(EventClass::Hash, "hexpired", at);
+    shared.effects.event_of(class, event, at, names);
     if empty {
         if let Some(record) = keyspace.take(due.place.slot, position) {
             shared.lazy_free.add(record);
@@ -211,27 +228,14 @@ fn drop_parts(
     (parts, new[PARTS] != Some(due.at_ms))
 }
 
-/// Records the removal that [`drop_parts`] is about to make.
-fn record_parts(changes: &mut Recorder, db_index: u8, record: &Record, now_ms: u64, parts_max: usize) {
-    match record.value() {
-        ValueRef::Hash(hash) if record.has_parts(now_ms) => {
-            changes.commands(db_index, record.key(), |form| {
-                for (at, name) in hash.expired(now_ms).take(parts_max).enumerate() {
-                    if at == 0 {
-                        form.command(EngineCommand::Hdel);
-                    }
-                    form.arg(&name);
-                }
-            })
-        }
-        _ => changes.delete(db_index, record.key()),
-    }
+/// The names of the parts that [`drop_parts`] is about to remove.
+fn expired_parts(record: &Record, now_ms: u64, parts_max: usize) -> Vec<Vec<u8>> {
+    let value = record.value();
+    let expired = value.expiring_parts().into_iter().flat_map(|parts| parts.expired(now_ms));
+    expired.take(parts_max).map(|name| name.to_vec()).collect()
 }
 
 /// Number of parts in a value, whether or not they have expired.
 fn stored_parts(record: &Record) -> usize {
-    match record.value() {
-        ValueRef::Hash(fields) => fields.len(0),
-        _ => 0,
-    }
+    record.value().expiring_parts().map_or(0, |parts| parts.len(0))
 }

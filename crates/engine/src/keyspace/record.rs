@@ -174,6 +174,14 @@ fn small(key: &[u8], expiry: Option<u64>, [kind, form]: [u8; 2], bytes: &[u8]) -
     (BlobShape::new(key, COLLECTION, expiry), blob(key, expiry, &[&[tag(kind, form)], bytes]))
 }
 
+/// The oldest Redis that can read a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OldestReader {
+    Any,
+    Redis88,
+    Redis812,
+}
+
 impl Record {
     /// The hash of a vacant bucket.
     pub(crate) const VACANT: u32 = 0;
@@ -386,13 +394,15 @@ impl Record {
         self.part_due_after(0)
     }
 
-    /// Whether Redis versions before 8.8 cannot read the value.
+    /// The oldest Redis that can read the value, apart from the expiries of hash fields.
     #[inline]
-    pub(crate) fn needs_redis_8(&self) -> bool {
-        match self.value() {
-            ValueRef::Array(_) => true,
-            ValueRef::Stream(stream) => stream.needs_redis_8(),
-            _ => false,
+    pub(crate) fn oldest_reader(&self) -> OldestReader {
+        let RecordBody::Object(object) = &self.body else { return OldestReader::Any };
+        match &object.value {
+            Value::Array(_) => OldestReader::Redis88,
+            Value::Stream(stream) if stream.needs_redis_8() => OldestReader::Redis88,
+            Value::Set(set) if set.expiring().is_some() => OldestReader::Redis812,
+            _ => OldestReader::Any,
         }
     }
 

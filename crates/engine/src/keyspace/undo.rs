@@ -180,11 +180,11 @@ impl Keyspace {
         new.set_hash(place.hash);
         let size = new.heap_size();
         let new_dues = dues(&new);
-        let needs_redis_8 = new.needs_redis_8();
+        let new_reader = new.oldest_reader();
         let old = std::mem::replace(self.table_mut(place.slot)?.at_mut(position), new);
         self.resized(place.slot, old.heap_size(), size);
         self.dues_changed(dues(&old), new_dues);
-        self.of_redis_8 = self.of_redis_8 + usize::from(needs_redis_8) - usize::from(old.needs_redis_8());
+        self.reader_changed(old.oldest_reader(), new_reader);
         Some(old)
     }
 }

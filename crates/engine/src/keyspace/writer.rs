@@ -407,15 +407,15 @@ impl<'a> Writer<'a> {
         let record = table.at_mut(position);
         let size = record.heap_size();
         let old = dues(record);
-        let was_newest = record.needs_redis_8();
+        let old_reader = record.oldest_reader();
         let settings = &self.shared.settings;
         let ((outcome, changed), empty) = record
             .change_collection(|collection| change(collection, settings))
             .ok_or(ReplyError::WRONG_TYPE)?;
         let grown = record.heap_size();
         let new = dues(record);
-        let is_newest = record.needs_redis_8();
-        keyspace.of_redis_8 = keyspace.of_redis_8 + usize::from(is_newest) - usize::from(was_newest);
+        let new_reader = record.oldest_reader();
+        keyspace.reader_changed(old_reader, new_reader);
         keyspace.resized(key.place.slot, size, grown);
         keyspace.dues_changed(old, new);
         self.reindex(key.place, old, new);
@@ -481,10 +481,22 @@ impl<'a> Writer<'a> {
 
     /// Raises a keyspace event. Every handler that changes data must raise the events that Redis would.
     pub(crate) fn event(&mut self, class: EventClass, name: &'static str, key: Key<'_>) {
+        self.event_of(class, name, key, []);
+    }
+
+    /// Like [`Writer::event`], for an event that concerns these fields or members.
+    #[inline]
+    pub(crate) fn event_of<'s>(
+        &mut self,
+        class: EventClass,
+        name: &'static str,
+        key: Key<'_>,
+        subkeys: impl IntoIterator<Item = &'s [u8]>,
+    ) {
         let database = DatabaseId(self.database.id);
         let db_index = self.db_index;
         let at = || KeyAt { database, db_index, key: key.bytes.into() };
-        self.shared.effects.event(class, name, at);
+        self.shared.effects.event_of(class, name, at, subkeys);
     }
 
     /// Sets a key to a string, replacing any previous value.
@@ -512,13 +524,13 @@ impl<'a> Writer<'a> {
                 }
                 let size = record.heap_size();
                 let old = dues(record);
-                let was_newest = record.needs_redis_8();
+                let old_reader = record.oldest_reader();
                 self.shared.lazy_free.add_value_of(record);
                 record.set_string(value, form, expiry);
                 let grown = record.heap_size();
                 keyspace.resized(key.place.slot, size, grown);
                 keyspace.dues_changed(old, [expiry, None]);
-                keyspace.of_redis_8 -= usize::from(was_newest);
+                keyspace.reader_changed(old_reader, super::record::OldestReader::Any);
                 old
             }
         };

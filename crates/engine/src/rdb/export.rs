@@ -30,8 +30,8 @@ pub(crate) fn items(
                 continue;
             }
             let value = plain(record.value(), time.now_ms).map_expiries(to_real);
-            // All fields of the hash have expired, and it is about to be reclaimed.
-            if matches!(&value, Plain::Hash(fields) if fields.is_empty()) {
+            // All fields or members have expired, and the key is about to be reclaimed.
+            if matches!(&value, Plain::Hash(fields) if fields.is_empty()) || value == Plain::Set(Vec::new()) {
                 continue;
             }
             // The output of several chunks may be concatenated in any order, so each chunk selects the database of its

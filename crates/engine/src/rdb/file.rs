@@ -6,18 +6,25 @@
 mod item;
 mod pieces;
 mod stream;
+mod templates;
 
-use std::io::{self, Read};
+use std::{
+    collections::BTreeMap,
+    io::{self, Read},
+};
 
 use meridian_command::rdb::{self, CATALOG_FIELD, ChecksumReader, lzf, opcode};
 
-use super::{VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, module};
+use super::{VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_MEMBER_EXPIRY, VERSION_VALKEY, kind, module};
 
 /// The first RDB version whose files end with a checksum.
 const CHECKSUM: u16 = 5;
 /// Strings are read in pieces of this many bytes, so that no memory is allocated based on a length that the file
 /// declares.
 const PIECE: u64 = 1 << 20;
+
+/// Redis and Valkey number their opcodes down from 255, and their types up from 0.
+const OPCODES_FROM: u8 = 128;
 
 /// An error that stops the reading of an RDB file.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +38,7 @@ pub enum RdbError {
     /// The checksum does not match, so the file has changed since it was written.
     #[error("its checksum is wrong, so it has changed since it was written")]
     Checksum,
-    /// Part of the file is malformed, or needs a newer version.
+    /// Part of the file is malformed, or has a type whose end cannot be found.
     #[error("{0}")]
     Unknown(String),
 }
@@ -77,6 +84,8 @@ pub struct RdbFile<R> {
     modules: Vec<String>,
     /// The auxiliary field `repl-stream-db`.
     stream_db: Option<u64>,
+    /// The field names of each hash template, by its number.
+    templates: BTreeMap<u64, Vec<Vec<u8>>>,
     position: u64,
     /// The bytes of the current value that have been read so far.
     value: Vec<u8>,
@@ -110,6 +119,7 @@ impl<R: Read> RdbFile<R> {
             version,
             modules: Vec::new(),
             stream_db: None,
+            templates: BTreeMap::new(),
             position: head.len() as u64,
             value: Vec::new(),
             in_pieces: false,
@@ -171,12 +181,16 @@ impl<R: Read> RdbFile<R> {
                         self.modules.push(module::name(id));
                     }
                 }
-                opcode::SLOT_IMPORT if self.version >= VERSION_VALKEY => {
+                opcode::SLOT_IMPORT if self.is_of_valkey() => {
                     return Err(self.unknown("it was written while slots were imported: write it again"));
                 }
-                opcode::SLOT_IMPORT => {
-                    return Err(self.unknown("a key has metadata of a module, which cannot be imported"));
-                }
+                opcode::KEY_METADATA => self.repeat(|file| {
+                    file.bytes(module::METADATA_CLASS_BYTES as u64)?;
+                    file.module_parts().map(drop)
+                })?,
+                opcode::HASH_TEMPLATE if !self.is_of_valkey() => self.template()?,
+                opcode::NO_EVICT if !self.is_of_valkey() => {}
+                code @ OPCODES_FROM.. => return Err(self.unknown(&format!("unknown opcode {code}"))),
                 kind => {
                     self.value.clear();
                     let key = self.text()?;
@@ -198,6 +212,15 @@ impl<R: Read> RdbFile<R> {
         if written == 0 || written == sum { Ok(()) } else { Err(RdbError::Checksum) }
     }
 
+    fn is_of_valkey(&self) -> bool {
+        self.version >= VERSION_VALKEY
+    }
+
+    /// Whether a type has a meaning of its own in this file, because Valkey has written it.
+    fn is_valkeys_type(&self, kind: u8) -> bool {
+        self.is_of_valkey() && kind >= kind::HASH_VALKEY
+    }
+
     fn unknown(&self, what: &str) -> RdbError {
         RdbError::Unknown(format!("byte {} (version {}): {what}", self.position, self.version))
     }
@@ -205,13 +228,32 @@ impl<R: Read> RdbFile<R> {
     /// Reads the next value, and returns it as a payload for RESTORE.
     fn payload(&mut self, kind: u8) -> Result<Vec<u8>, RdbError> {
         self.value = vec![kind];
+        if self.is_valkeys_type(kind) {
+            self.measure_valkeys(kind)?;
+            return Ok(rdb::sealed(std::mem::take(&mut self.value), VERSION_VALKEY));
+        }
+        if matches!(kind, kind::HASH_TEMPLATE_LISTPACK_REF | kind::HASH_TEMPLATE_ARRAY_REF) {
+            return self.hash_of_template(kind).map(sealed);
+        }
         self.measure(kind)?;
-        let value = std::mem::take(&mut self.value);
-        Ok(if self.version >= VERSION_VALKEY && kind == kind::HASH_VALKEY {
-            rdb::sealed(value, VERSION_VALKEY)
-        } else {
-            sealed(value)
-        })
+        Ok(sealed(std::mem::take(&mut self.value)))
+    }
+
+    /// Like [`RdbFile::measure`], for a type that only Valkey has.
+    fn measure_valkeys(&mut self, kind: u8) -> Result<(), RdbError> {
+        match kind {
+            kind::HASH_VALKEY => self.repeat(|file| file.element(kind::HASH).and_then(|()| file.bytes(8))),
+            kind::PATH_HASH_VALKEY => {
+                self.repeat(|file| file.skip_text().and_then(|()| file.measure(kind::HASH)))
+            }
+            _ => Err(self.unknown_type(kind)),
+        }
+    }
+
+    fn unknown_type(&self, kind: u8) -> RdbError {
+        self.unknown(&format!(
+            "its type has the unknown number {kind}, so the keys behind it cannot be found"
+        ))
     }
 
     /// Reads a value of the given type to its end, collecting its bytes without decoding them.
@@ -244,15 +286,14 @@ impl<R: Read> RdbFile<R> {
                 self.counts(1)?;
                 self.module_parts().map(drop)
             }
-            kind::HASH_VALKEY if self.version >= VERSION_VALKEY => {
-                self.repeat(|file| file.element(kind::HASH).and_then(|()| file.bytes(8)))
-            }
+            kind::BITMAP => self.counts(1).and_then(|()| self.skip_text()),
+            kind::HASH_TEMPLATE_LISTPACK | kind::HASH_TEMPLATE_ARRAY => self.hash_with_names(kind),
             kind::HASH_METADATA_EARLY => self.repeat(|file| file.element(kind::HASH_METADATA)),
-            kind::HASH_METADATA => {
+            kind::HASH_METADATA | kind::SET_METADATA => {
                 self.bytes(8)?;
                 self.repeat(|file| file.element(kind))
             }
-            kind::HASH_LISTPACK_EX => {
+            kind::HASH_LISTPACK_EX | kind::SET_LISTPACK_EX => {
                 self.bytes(8)?;
                 self.skip_text()
             }
@@ -262,13 +303,13 @@ impl<R: Read> RdbFile<R> {
             | kind::STREAM_LISTPACKS_4
             | kind::STREAM_LISTPACKS_5 => self.stream(kind),
             kind::ARRAY => self.elements(),
-            _ => Err(self.unknown(&format!("unknown value type {kind}"))),
+            _ => Err(self.unknown_type(kind)),
         }
     }
 
     /// Reads one element of a list, set, hash or sorted set in its unpacked encoding.
     fn element(&mut self, kind: u8) -> Result<(), RdbError> {
-        if kind == kind::HASH_METADATA {
+        if matches!(kind, kind::HASH_METADATA | kind::SET_METADATA) {
             self.counts(1)?;
         }
         self.skip_text()?;
@@ -410,8 +451,12 @@ impl<R: Read> RdbFile<R> {
 
 /// Appends a payload footer, with a Redis RDB version that supports the value's type.
 fn sealed(value: Vec<u8>) -> Vec<u8> {
-    let is_newest = value.first().is_some_and(|kind| *kind >= kind::STREAM_LISTPACKS_4);
-    rdb::sealed(value, if is_newest { VERSION_ARRAY } else { VERSION_FIELD_EXPIRY })
+    let version = match value.first() {
+        Some(kind::HASH_TEMPLATE_LISTPACK..) => VERSION_MEMBER_EXPIRY,
+        Some(kind::STREAM_LISTPACKS_4..) => VERSION_ARRAY,
+        _ => VERSION_FIELD_EXPIRY,
+    };
+    rdb::sealed(value, version)
 }
 
 fn put_count(buffer: &mut Vec<u8>, count: u64) {

@@ -10,7 +10,7 @@ use crate::budget::{
 
 /// The maximum total decompressed size of a payload's strings, in bytes. It equals the size of the largest
 /// uncompressed payload.
-const UNPACKED_MAX: usize = 512 << 20;
+pub(super) const UNPACKED_MAX: usize = 512 << 20;
 
 /// A cursor over the unread part of a payload.
 #[derive(Clone, Debug)]
@@ -20,6 +20,8 @@ pub(super) struct Input<'p> {
     unpacked_left: usize,
     /// The budget of the command that reads the payload.
     meter: Option<&'p Meter>,
+    /// Whether the payload is judged [by its content](meridian_topology::Feature::PayloadsByContent).
+    pub(super) is_by_content: bool,
 }
 
 /// An RDB length prefix: a plain length, or the code of a special string encoding.
@@ -30,7 +32,7 @@ enum Length {
 
 impl<'p> Input<'p> {
     pub(super) fn new(rest: &'p [u8]) -> Input<'p> {
-        Input { rest, unpacked_left: UNPACKED_MAX, meter: None }
+        Input { rest, unpacked_left: UNPACKED_MAX, meter: None, is_by_content: true }
     }
 
     /// Creates an input that charges its work to a command's budget.
@@ -50,6 +52,11 @@ impl<'p> Input<'p> {
         spent.and_then(|()| meter.reserve(elements * ELEMENT_BYTES + bytes)).map_err(|_| Corrupt::TooLarge)
     }
 
+    /// Charges units of work that need no memory.
+    pub(super) fn spend(&self, units: usize) -> Result<(), Corrupt> {
+        self.meter.map_or(Ok(()), |meter| meter.spend(units).map_err(|_| Corrupt::TooLarge))
+    }
+
     /// Reads a string that packs several elements, such as a listpack, and decodes it with `elements`. The elements
     /// are charged separately, because each may take only two bytes when packed.
     pub(super) fn container(
@@ -61,6 +68,12 @@ impl<'p> Input<'p> {
         let elements = elements(&text)?;
         self.charge(elements.len(), 0)?;
         Ok(elements)
+    }
+
+    /// Reads a string that is a listpack, and returns its entries.
+    pub(super) fn listpack(&mut self) -> Result<Vec<Vec<u8>>, Corrupt> {
+        let takes_short_lengths = self.is_by_content;
+        self.container(|pack| super::listpack::entries(pack, takes_short_lengths))
     }
 
     /// Rejects a packed string so large that its elements could exceed the memory budget before they are counted.
@@ -121,6 +134,17 @@ impl<'p> Input<'p> {
     /// Reads an element count. Fails if it is 0.
     pub(super) fn count(&mut self) -> Result<u64, Corrupt> {
         self.length().and_then(|count| if count == 0 { Err(Corrupt::Value) } else { Ok(count) })
+    }
+
+    /// Passes over a string without decompressing it.
+    pub(super) fn skip_text(&mut self) -> Result<(), Corrupt> {
+        let bytes = match self.any_length()? {
+            Length::Plain(length) => length,
+            Length::Encoded(width @ 0..3) => 1 << width,
+            Length::Encoded(3) => (self.length()?, self.length()?).0,
+            Length::Encoded(_) => return Err(Corrupt::Value),
+        };
+        self.take(usize::try_from(bytes).map_err(|_| Corrupt::Value)?).map(drop)
     }
 
     pub(super) fn text(&mut self) -> Result<Vec<u8>, Corrupt> {

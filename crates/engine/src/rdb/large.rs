@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct LargeKeyExport {
     value: Frozen,
     time: ShardTime,
-    /// The earliest field expiry of a hash. The other expiries are encoded relative to it.
+    /// The earliest expiry of a field or member. The other expiries are encoded relative to it.
     earliest: Option<u64>,
     next: Option<ExportCursor>,
 }
@@ -36,7 +36,7 @@ enum ExportCursor {
 
 impl LargeKeyExport {
     /// Returns the header of a key's RDB record and an iterator over its pieces, omitting data that had expired by
-    /// `time`. Returns `None` if the key or all its fields had expired.
+    /// `time`. Returns `None` if the key or all its fields or members had expired.
     pub(crate) fn begin(record: LargeRecord, time: ShardTime) -> Option<(Vec<u8>, LargeKeyExport)> {
         if record.expiry.is_some_and(|at_ms| at_ms <= time.now_ms) {
             return None;
@@ -83,14 +83,22 @@ impl LargeKeyExport {
         while let Some(cursor) = next {
             next = self.value.visit(cursor, |element| {
                 found = Some(match element {
-                    Element::Field { expiry: Some(at_ms), .. } if at_ms <= self.time.now_ms => return,
-                    Element::Field { expiry, .. } => {
+                    Element::Field { expiry: Some(at_ms), .. } | Element::Member(_, Some(at_ms))
+                        if at_ms <= self.time.now_ms =>
+                    {
+                        return;
+                    }
+                    Element::Field { expiry, .. } | Element::Member(_, expiry) => {
                         let expiry = expiry.map(|at_ms| self.time.real_time.to_real(at_ms));
                         self.earliest = self.earliest.into_iter().chain(expiry).min();
-                        if self.earliest.is_some() { kind::HASH_METADATA } else { kind::HASH }
+                        match (element, self.earliest) {
+                            (Element::Member(..), Some(_)) => kind::SET_METADATA,
+                            (Element::Member(..), None) => kind::SET,
+                            (_, Some(_)) => kind::HASH_METADATA,
+                            (_, None) => kind::HASH,
+                        }
                     }
                     Element::Item(_) => kind::LIST,
-                    Element::Member(_) => kind::SET,
                     Element::Scored(..) => kind::ZSET_2,
                     Element::Indexed(..) => kind::ARRAY,
                 });
@@ -103,15 +111,15 @@ impl LargeKeyExport {
 
     fn put(&self, out: &mut Vec<u8>, element: Element<'_>) {
         match element {
-            Element::Item(text) | Element::Member(text) => put_text(out, text),
-            Element::Field { expiry: Some(at_ms), .. } if at_ms <= self.time.now_ms => {}
+            Element::Item(text) => put_text(out, text),
+            Element::Field { expiry: Some(at_ms), .. } | Element::Member(_, Some(at_ms))
+                if at_ms <= self.time.now_ms => {}
+            Element::Member(member, expiry) => {
+                self.put_expiry(out, expiry);
+                put_text(out, member);
+            }
             Element::Field { name, value, expiry } => {
-                if let Some(earliest) = self.earliest {
-                    put_length(
-                        out,
-                        expiry.map_or(0, |at_ms| self.time.real_time.to_real(at_ms) - earliest + 1),
-                    );
-                }
+                self.put_expiry(out, expiry);
                 put_text(out, name);
                 put_text(out, value);
             }
@@ -120,6 +128,12 @@ impl LargeKeyExport {
                 out.extend(score.to_le_bytes());
             }
             Element::Indexed(index, text) => array::write_element(out, index, text),
+        }
+    }
+
+    fn put_expiry(&self, out: &mut Vec<u8>, expiry: Option<u64>) {
+        if let Some(earliest) = self.earliest {
+            put_length(out, expiry.map_or(0, |at_ms| self.time.real_time.to_real(at_ms) - earliest + 1));
         }
     }
 
@@ -196,14 +210,15 @@ impl LargeKeyPieces {
         let next = self.value.visit(cursor, |element| {
             let empty = || match element {
                 Element::Item(_) => Plain::List(Vec::new()),
-                Element::Member(_) => Plain::Set(Vec::new()),
+                Element::Member(..) => Plain::ExpiringSet(Vec::new()),
                 Element::Field { .. } => Plain::Hash(Vec::new()),
                 Element::Scored(..) => Plain::SortedSet(Vec::new()),
                 Element::Indexed(..) => Plain::Array(PlainArray { next: array_next, elements: Vec::new() }),
             };
             match (piece.get_or_insert_with(empty), element) {
-                (Plain::List(texts), Element::Item(text)) | (Plain::Set(texts), Element::Member(text)) => {
-                    texts.push(text.into())
+                (Plain::List(texts), Element::Item(text)) => texts.push(text.into()),
+                (Plain::ExpiringSet(members), Element::Member(member, expiry)) => {
+                    members.push((member.into(), expiry))
                 }
                 (Plain::Hash(fields), Element::Field { name, value, expiry }) => {
                     fields.push((name.into(), value.into(), expiry))
@@ -219,6 +234,7 @@ impl LargeKeyPieces {
         });
         self.next = next.map(PieceCursor::Element);
         piece
+            .map(|piece| if let Plain::ExpiringSet(members) = piece { Plain::set_of(members) } else { piece })
     }
 }
 

@@ -8,8 +8,9 @@ use super::{Corrupt, input::Input, input::decimal};
 const END: u8 = 0xff;
 const HEADER: usize = 6;
 
-/// Decodes all entries of a listpack, with integers as decimal strings.
-pub(super) fn entries(pack: &[u8]) -> Result<Vec<Vec<u8>>, Corrupt> {
+/// Decodes all entries of a listpack, with integers as decimal strings. Some releases of Redis 8.8 and 8.10 write a
+/// trailing length that just fills its bytes without a further one. `takes_short_lengths` accepts that too.
+pub(super) fn entries(pack: &[u8], takes_short_lengths: bool) -> Result<Vec<Vec<u8>>, Corrupt> {
     let mut input = Input::new(pack);
     let size = u32::from_le_bytes(input.array()?);
     let count = u16::from_le_bytes(input.array()?);
@@ -26,10 +27,16 @@ pub(super) fn entries(pack: &[u8]) -> Result<Vec<Vec<u8>>, Corrupt> {
         let (entry, length) = entry(rest)?;
         entries.push(entry);
         let back = back_length(length);
-        if rest.get(length..length + back.len()) != Some(back.as_slice()) {
-            return Err(Corrupt::Value);
-        }
-        at += length + back.len();
+        let written = match (&rest[length..], &back[..]) {
+            (written, _) if written.starts_with(&back) => back.len(),
+            ([0x7f, written @ ..], [0, 0xff, later @ ..])
+                if takes_short_lengths && written.starts_with(later) =>
+            {
+                back.len() - 1
+            }
+            _ => return Err(Corrupt::Value),
+        };
+        at += length + written;
     }
     // A count of `u16::MAX` means that there are too many entries for the header to count.
     if count != u16::MAX && usize::from(count) != entries.len() {
@@ -157,6 +164,22 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_trailing_length_that_just_fills_its_bytes_may_be_short() {
+        for (entry_bytes, long) in [(16_383, 3), (2_097_151, 4)] {
+            let text = vec![b'x'; entry_bytes - 5];
+            let mut writer = ListpackWriter::new();
+            writer.text(&text);
+            let mut pack = writer.finish();
+            let back = pack.len() - 1 - long;
+            pack.splice(back..back + 2, [0x7f]);
+            let size = (pack.len() as u32).to_le_bytes();
+            pack[..4].copy_from_slice(&size);
+            assert_eq!(entries(&pack, true), Ok(vec![text]));
+            assert_eq!(entries(&pack, false), Err(Corrupt::Value));
+        }
+    }
+
     proptest! {
         #[test]
         fn listpacks_round_trip(texts in prop::collection::vec(
@@ -173,8 +196,8 @@ mod tests {
                 writer.text(text);
             }
             let pack = writer.finish();
-            prop_assert_eq!(entries(&pack), Ok(texts));
-            prop_assert_eq!(entries(&pack[..pack.len() - 1]), Err(Corrupt::Value));
+            prop_assert_eq!(entries(&pack, false), Ok(texts));
+            prop_assert_eq!(entries(&pack[..pack.len() - 1], true), Err(Corrupt::Value));
         }
 
         #[test]
@@ -182,7 +205,7 @@ mod tests {
             let mut pack = (bytes.len() as u32 + 6).to_le_bytes().to_vec();
             pack.extend([0xff, 0xff]);
             pack.extend(bytes);
-            let _ = entries(&pack);
+            let _ = entries(&pack, true);
         }
     }
 }

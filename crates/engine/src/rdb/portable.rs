@@ -4,8 +4,8 @@ use meridian_command::rdb::{opcode, put_length, put_text, sealed};
 use meridian_topology::Format;
 
 use super::{
-    FOOTER, Plain, PlainProducers, VERSION, VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, read,
-    write::write,
+    Corrupt, FOOTER, Plain, PlainMember, PlainProducers, VERSION, VERSION_ARRAY, VERSION_FIELD_EXPIRY,
+    VERSION_MEMBER_EXPIRY, VERSION_VALKEY, kind, read, write::write,
 };
 use crate::{
     budget::Meter,
@@ -50,9 +50,25 @@ pub enum Dialect {
 }
 
 impl Plain {
-    /// Decodes a DUMP payload. Returns `None` if it is damaged or has an unknown type.
+    /// Decodes a DUMP payload.
+    ///
+    /// # Errors
+    /// Says why meridian cannot hold the value.
+    pub fn decode(payload: &[u8]) -> Result<Plain, Corrupt> {
+        read(payload, Format::NEWEST, &Meter::unlimited())
+    }
+
+    /// Like [`Plain::decode`], without the reason.
     pub fn of_payload(payload: &[u8]) -> Option<Plain> {
-        read(payload, Format::NEWEST, &Meter::unlimited()).ok()
+        Plain::decode(payload).ok()
+    }
+
+    /// A set of these members: an [`Plain::ExpiringSet`] only if one of them expires.
+    pub fn set_of(members: Vec<PlainMember>) -> Plain {
+        if members.iter().any(|(_, expiry)| expiry.is_some()) {
+            return Plain::ExpiringSet(members);
+        }
+        Plain::Set(members.into_iter().map(|(member, _)| member).collect())
     }
 
     /// Encodes the value as a payload for RESTORE, with the oldest RDB version that can hold it.
@@ -79,6 +95,7 @@ impl Plain {
                 Dialect::Redis => VERSION_FIELD_EXPIRY,
                 Dialect::Valkey => VERSION_VALKEY,
             },
+            Plain::ExpiringSet(_) => VERSION_MEMBER_EXPIRY,
             Plain::Array(_) => VERSION_ARRAY,
             Plain::Stream(stream) if stream.needs_redis_8() => VERSION_ARRAY,
             _ => VERSION,
@@ -93,6 +110,7 @@ impl Plain {
     pub fn normalized(mut self) -> Plain {
         match &mut self {
             Plain::Set(members) => members.sort_unstable(),
+            Plain::ExpiringSet(members) => members.sort_unstable(),
             Plain::Hash(fields) => fields.sort_unstable(),
             Plain::SortedSet(members) => members.sort_unstable_by(|(one, _), (other, _)| one.cmp(other)),
             Plain::Stream(stream) => {
@@ -126,7 +144,9 @@ pub(super) fn put_item(out: &mut Vec<u8>, key: &[u8], payload: &[u8], expires_at
         out.push(opcode::EXPIRY_MS);
         out.extend(at_ms.to_le_bytes());
     }
-    let (kind, value) = payload[..payload.len() - FOOTER].split_at(1);
+    let value = &payload[..payload.len() - FOOTER];
+    let (kind, value) =
+        read::without_metadata(value).ok().filter(|value| !value.is_empty()).unwrap_or(value).split_at(1);
     out.extend_from_slice(kind);
     put_text(out, key);
     out.extend_from_slice(value);

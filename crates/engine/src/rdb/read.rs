@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use meridian_command::rdb::crc64;
+use meridian_command::rdb::{crc64, opcode};
 use meridian_topology::{Feature, Format};
 
 use super::{
-    Corrupt, FOOTER, Plain, PlainField, PlainJson, VERSION_MAX, VERSION_MAX_BEFORE_ARRAYS, VERSION_VALKEY,
-    array, bloom, input::Input, kind, listpack, module, old, stream,
+    Corrupt, FOOTER, Plain, PlainField, PlainJson, PlainMember, VERSION_ARRAY, VERSION_MAX_BEFORE_ARRAYS,
+    VERSION_VALKEY, array, bitmap, bloom, input::Input, kind, module, old, stream, template,
 };
 use crate::{
     budget::Meter,
@@ -18,21 +18,30 @@ use crate::{
 const PLAIN_NODE: u64 = 1;
 const PACKED_NODE: u64 = 2;
 
-/// Decodes a payload, accepting only the RDB versions and types that replicas accept in the cluster format `format`.
+/// Decodes a payload as replicas do in the cluster format `format`.
 pub(crate) fn read(payload: &[u8], format: Format, meter: &Meter) -> Result<Plain, Corrupt> {
-    let newest = if format.has(Feature::Arrays) { VERSION_MAX } else { VERSION_MAX_BEFORE_ARRAYS };
-    let length = payload.len().checked_sub(FOOTER).ok_or(Corrupt::Footer)?;
-    let (signed, crc) = payload.split_at(length + 2);
-    let (value, version) = signed.split_at(length);
-    let version = version.try_into().map(u16::from_le_bytes).map_err(|_| Corrupt::Footer)?;
-    let is_valkey = version == VERSION_VALKEY && format.has(Feature::MoreDumpTypes);
-    if version > newest && !is_valkey || crc != crc64(signed).to_le_bytes() {
+    let is_by_content = format.has(Feature::PayloadsByContent);
+    let (signed, crc) = payload.split_last_chunk::<8>().ok_or(Corrupt::Footer)?;
+    let (value, version) = signed.split_last_chunk::<{ FOOTER - 8 }>().ok_or(Corrupt::Footer)?;
+    let version = u16::from_le_bytes(*version);
+    let is_valkey = version >= VERSION_VALKEY;
+    // Redis leaves the checksum out of some payloads for its replicas.
+    let is_whole = is_by_content && *crc == [0; 8] || *crc == crc64(signed).to_le_bytes();
+    if !is_whole || !is_by_content && !is_known_version(version, format) {
         return Err(Corrupt::Footer);
     }
-    let mut input = Input::metered(value, meter);
+    let mut input = Input::metered(if is_by_content { without_metadata(value)? } else { value }, meter);
+    input.is_by_content = is_by_content;
     let kind = input.byte()?;
     let value = match kind {
-        kind::ARRAY if newest == VERSION_MAX => Plain::Array(array::read(&mut input)?),
+        kind::PATH_HASH_VALKEY if is_by_content && is_valkey => return Err(Corrupt::PathHash),
+        kind if is_by_content && is_valkey && kind > kind::HASH_VALKEY => return Err(Corrupt::Type(kind)),
+        kind::HASH_TEMPLATE_LISTPACK | kind::HASH_TEMPLATE_ARRAY if is_by_content => {
+            hash(template::read(kind, &mut input)?)?
+        }
+        kind::BITMAP if is_by_content => Plain::Text(bitmap::read(&mut input)?),
+        kind::SET_LISTPACK_EX | kind::SET_METADATA if is_by_content => expiring_set(kind, &mut input)?,
+        kind::ARRAY if format.has(Feature::Arrays) => Plain::Array(array::read(&mut input)?),
         kind::MODULE_2
             if format.has(Feature::BloomFilters) && input.clone().length() == Ok(module::BLOOM) =>
         {
@@ -55,6 +64,32 @@ pub(crate) fn read(payload: &[u8], format: Format, meter: &Meter) -> Result<Plai
     if input.is_empty() { Ok(value) } else { Err(Corrupt::Value) }
 }
 
+/// Whether a format that judges payloads by their version accepts this one.
+fn is_known_version(version: u16, format: Format) -> bool {
+    let newest = if format.has(Feature::Arrays) { VERSION_ARRAY } else { VERSION_MAX_BEFORE_ARRAYS };
+    version <= newest || version == VERSION_VALKEY && format.has(Feature::MoreDumpTypes)
+}
+
+/// A payload from its type on, without what the modules of a Redis have attached to the key.
+pub(super) fn without_metadata(payload: &[u8]) -> Result<&[u8], Corrupt> {
+    let Some(classes) = payload.strip_prefix(&[opcode::KEY_METADATA]) else { return Ok(payload) };
+    let mut input = Input::new(classes);
+    for _ in 0..input.length()? {
+        input.take(module::METADATA_CLASS_BYTES)?;
+        loop {
+            match input.length()? {
+                module::END => break,
+                module::SIGNED | module::UNSIGNED => _ = input.length()?,
+                module::FLOAT => _ = input.take(4)?,
+                module::DOUBLE => _ = input.take(8)?,
+                module::STRING => input.skip_text()?,
+                _ => return Err(Corrupt::Value),
+            }
+        }
+    }
+    input.take(input.left())
+}
+
 fn value_of(kind: u8, input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     Ok(match kind {
         kind::STRING => Plain::Text(input.text()?),
@@ -63,21 +98,21 @@ fn value_of(kind: u8, input: &mut Input<'_>) -> Result<Plain, Corrupt> {
         kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => Plain::List(nodes(kind, input)?),
         kind::SET => set(texts(input)?)?,
         kind::SET_INTSET => set(input.container(old::intset)?)?,
-        kind::SET_LISTPACK => set(input.container(listpack::entries)?)?,
+        kind::SET_LISTPACK => set(input.listpack()?)?,
         kind::ZSET | kind::ZSET_2 => members(kind, input)?,
         kind::ZSET_ZIPLIST => scored(input.container(old::ziplist)?)?,
-        kind::ZSET_LISTPACK => scored(input.container(listpack::entries)?)?,
+        kind::ZSET_LISTPACK => scored(input.listpack()?)?,
         kind::HASH => hash_table(input)?,
         kind::HASH_ZIPMAP => fields(input.container(old::zipmap)?)?,
         kind::HASH_ZIPLIST => fields(input.container(old::ziplist)?)?,
-        kind::HASH_LISTPACK => fields(input.container(listpack::entries)?)?,
+        kind::HASH_LISTPACK => fields(input.listpack()?)?,
         kind::HASH_METADATA => input.time_ms().and_then(|earliest| expiring_table(input, earliest))?,
         kind::HASH_LISTPACK_EX => input.time_ms().and_then(|_| expiring_listpack(input))?,
         kind::STREAM_LISTPACKS | kind::STREAM_LISTPACKS_2 | kind::STREAM_LISTPACKS_3 => {
             Plain::Stream(stream::read(kind, input, false)?)
         }
         kind::MODULE_2 => json_value(input)?,
-        _ => return Err(Corrupt::Value),
+        _ => return Err(Corrupt::Type(kind)),
     })
 }
 
@@ -98,7 +133,7 @@ fn nodes(kind: u8, input: &mut Input<'_>) -> Result<Vec<Vec<u8>>, Corrupt> {
         }
         match input.length()? {
             PLAIN_NODE => elements.push(input.text()?),
-            PACKED_NODE => elements.extend(input.container(listpack::entries)?),
+            PACKED_NODE => elements.extend(input.listpack()?),
             _ => return Err(Corrupt::Value),
         }
     }
@@ -119,6 +154,39 @@ fn distinct<'a>(names: impl Iterator<Item = &'a [u8]>) -> Result<(), Corrupt> {
 fn set(members: Vec<Vec<u8>>) -> Result<Plain, Corrupt> {
     distinct(members.iter().map(Vec::as_slice))?;
     some(members).map(Plain::Set)
+}
+
+/// Reads a set with member expiries, which are encoded like those of a hash's fields.
+fn expiring_set(kind: u8, input: &mut Input<'_>) -> Result<Plain, Corrupt> {
+    let earliest = input.time_ms()?;
+    let mut members: Vec<PlainMember> = Vec::new();
+    if kind == kind::SET_LISTPACK_EX {
+        for [member, expiry] in pairs(input.listpack()?)? {
+            members.push((member, listed_expiry(&expiry)?));
+        }
+    } else {
+        for _ in 0..input.count()? {
+            let expiry = relative_expiry(input, earliest)?;
+            members.push((input.text()?, expiry));
+        }
+    }
+    if members.iter().any(|(_, expiry)| expiry.is_some_and(|at_ms| at_ms > FIELD_EXPIRY_MAX_MS)) {
+        return Err(Corrupt::Value);
+    }
+    distinct(members.iter().map(|(member, _)| member.as_slice()))?;
+    some(members).map(Plain::set_of)
+}
+
+/// Reads an expiry that is stored as an offset from `earliest`, plus 1; 0 means no expiry.
+fn relative_expiry(input: &mut Input<'_>, earliest: u64) -> Result<Option<u64>, Corrupt> {
+    let distance = input.length()?.checked_sub(1);
+    distance.map(|distance| earliest.checked_add(distance).ok_or(Corrupt::Value)).transpose()
+}
+
+/// Parses an expiry of a listpack; 0 means no expiry.
+fn listed_expiry(text: &[u8]) -> Result<Option<u64>, Corrupt> {
+    let at_ms = meridian_command::number::parse_u64(text).ok_or(Corrupt::Value)?;
+    Ok((at_ms != 0).then_some(at_ms))
 }
 
 fn sorted_set(members: Vec<(Vec<u8>, f64)>) -> Result<Plain, Corrupt> {
@@ -191,14 +259,11 @@ fn hash_table(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     hash(fields)
 }
 
-/// Reads a hash whose field expiries are stored as offsets from `earliest`, plus 1; 0 means no expiry.
+/// Reads a hash whose fields each follow their expiry.
 fn expiring_table(input: &mut Input<'_>, earliest: u64) -> Result<Plain, Corrupt> {
     let mut fields = Vec::new();
     for _ in 0..input.count()? {
-        let expiry = match input.length()? {
-            0 => None,
-            distance => Some(earliest.checked_add(distance - 1).ok_or(Corrupt::Value)?),
-        };
+        let expiry = relative_expiry(input, earliest)?;
         fields.push((input.text()?, input.text()?, expiry));
     }
     hash(fields)
@@ -217,17 +282,16 @@ fn valkey_table(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     hash(fields)
 }
 
-/// Reads a hash from a listpack of name, value and expiry triples; 0 means no expiry.
+/// Reads a hash from a listpack of name, value and expiry triples.
 fn expiring_listpack(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
-    let entries = input.container(listpack::entries)?;
+    let entries = input.listpack()?;
     if !entries.len().is_multiple_of(3) {
         return Err(Corrupt::Value);
     }
     let mut entries = entries.into_iter();
     let mut fields = Vec::new();
     while let (Some(name), Some(value), Some(expiry)) = (entries.next(), entries.next(), entries.next()) {
-        let expiry = meridian_command::number::parse_u64(&expiry).ok_or(Corrupt::Value)?;
-        fields.push((name, value, (expiry != 0).then_some(expiry)));
+        fields.push((name, value, listed_expiry(&expiry)?));
     }
     hash(fields)
 }
@@ -238,7 +302,7 @@ fn json_value(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     let form = match input.length()? {
         id if id == module::json(2) => 2,
         id if id == module::json(module::FORM) => module::FORM,
-        _ => return Err(Corrupt::Value),
+        id => return Err(Corrupt::Module(id)),
     };
     let text = module_text(input)?;
     if form == 2 {

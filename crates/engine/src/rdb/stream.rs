@@ -138,7 +138,7 @@ pub(super) fn read(kind: u8, input: &mut Input<'_>, may_overcount: bool) -> Resu
     for _ in 0..input.length()? {
         let key = input.text()?;
         let master = key.as_slice().try_into().map(id_of).map_err(|_| Corrupt::Value)?;
-        read_node(&input.container(listpack::entries)?, master, &mut stream.entries, &mut shared_left)?;
+        read_node(&input.listpack()?, master, &mut stream.entries, &mut shared_left)?;
     }
     input.charge(0, shared_max - shared_left)?;
     let length = input.length()?;

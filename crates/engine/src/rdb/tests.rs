@@ -1,13 +1,13 @@
 //! Tests that written payloads decode to the same value, and that damaged ones are handled without a panic.
 
-use meridian_topology::{Feature, Format};
+use meridian_topology::Format;
 use proptest::prelude::*;
 
 use super::*;
 use crate::{budget::Meter, value::FIELD_EXPIRY_MAX_MS};
 
 fn read(payload: &[u8]) -> Result<Plain, Corrupt> {
-    super::read(payload, Feature::Arrays.format(), &Meter::unlimited())
+    super::read(payload, Format::NEWEST, &Meter::unlimited())
 }
 
 fn text() -> impl Strategy<Value = Vec<u8>> {
@@ -64,6 +64,8 @@ fn plain() -> impl Strategy<Value = Plain> {
         text().prop_map(Plain::Text),
         prop::collection::vec(text(), 1..30).prop_map(Plain::List),
         distinct().prop_map(Plain::Set),
+        prop::collection::btree_map(text(), prop::option::of(1_000_u64..5_000), 1..20)
+            .prop_map(|members| Plain::set_of(members.into_iter().collect())),
         prop::collection::btree_map(text(), field, 1..20).prop_map(|fields| {
             Plain::Hash(fields.into_iter().map(|(name, (value, expiry))| (name, value, expiry)).collect())
         }),
@@ -85,7 +87,7 @@ fn plain() -> impl Strategy<Value = Plain> {
 
 /// Appends a valid footer to an encoded value.
 fn sealed(mut value: Vec<u8>) -> Vec<u8> {
-    value.extend(VERSION_MAX.to_le_bytes());
+    value.extend(VERSION_ARRAY.to_le_bytes());
     let crc = meridian_command::rdb::crc64(&value);
     value.extend(crc.to_le_bytes());
     value
@@ -115,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_do_no_harm(kind in 0_u8..30, bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn any_bytes_do_no_harm(kind in prop_oneof![0_u8..40, Just(243)], bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut payload = vec![kind];
         payload.extend(bytes);
         let _ = read(&sealed(payload));
@@ -134,6 +136,31 @@ fn a_footer_must_be_right() {
     assert_eq!(read(&good[..9]), Err(Corrupt::Footer));
     assert_eq!(read(b""), Err(Corrupt::Footer));
     assert_eq!(read(&sealed(vec![kind::SET, 0x80, 0xff, 0xff, 0xff, 0xff])), Err(Corrupt::Value));
+}
+
+#[test]
+fn a_payload_is_judged_by_its_content_from_its_format_on() {
+    let older = |payload: &[u8]| super::read(payload, Format::from(7), &Meter::unlimited());
+    for version in [15, 17, 79, 81, u16::MAX] {
+        let payload = meridian_command::rdb::sealed(vec![kind::STRING, 1, b'x'], version);
+        assert_eq!((read(&payload), older(&payload)), (Ok(Plain::Text(b"x".to_vec())), Err(Corrupt::Footer)));
+    }
+    let unknown = |kind, version| read(&meridian_command::rdb::sealed(vec![kind, 1, b'x'], version));
+    assert_eq!(unknown(36, 18), Err(Corrupt::Type(36)));
+    // Valkey has its own numbers.
+    assert_eq!(unknown(kind::HASH_LISTPACK_EX, 82), Err(Corrupt::Type(25)));
+}
+
+#[test]
+fn metadata_of_modules_is_skipped_in_payloads_and_files() {
+    let metadata = [243, 1, 1, 2, 3, 4, 2, 7, 5, 2, b'i', b'd', 3, 0, 0, 0, 0, 0];
+    let payload = sealed([&metadata[..], &[kind::STRING, 1, b'x']].concat());
+    assert_eq!(read(&payload), Ok(Plain::Text(b"x".to_vec())));
+    let file = [&b"REDIS0017"[..], &metadata, &[kind::STRING, 1, b'k', 1, b'x']].concat();
+    let Ok(Some(RdbItem::Key { key, payload, .. })) = RdbFile::open(&file[..]).unwrap().next_item() else {
+        panic!("no key")
+    };
+    assert_eq!((&key[..], read(&payload)), (&b"k"[..], Ok(Plain::Text(b"x".to_vec()))));
 }
 
 /// Compares with the bytes that Redis 8.8 writes, for each element type and the last insertion index.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use meridian_command::ReplyError;
 
 use super::{
-    Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainPending, PlainProducers,
-    PlainStream, stream::PlainEntry,
+    Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainMember, PlainPending,
+    PlainProducers, PlainStream, stream::PlainEntry,
 };
 use crate::{
     budget::tally,
@@ -24,7 +24,7 @@ use crate::{
 /// The reason why a plain value cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotRestored {
-    /// The value is a hash whose fields have all expired.
+    /// The value is a hash or a set whose fields or members have all expired.
     Gone,
     /// The value violates an invariant of its type.
     Corrupt,
@@ -39,7 +39,7 @@ pub(crate) fn price_of_encoding(value: &ValueRef<'_>, amount: Amount) -> usize {
     }
 }
 
-/// Converts a value to its plain form, omitting expired hash fields.
+/// Converts a value to its plain form, omitting expired fields and members.
 pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
     let amount = value.whole_amount();
     tally::charge(price_of_encoding(&value, amount));
@@ -51,7 +51,12 @@ pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
             list.walk(0..list.len(), |_, item| elements.push(item.text().to_vec()));
             Plain::List(elements)
         }
-        ValueRef::Set(set) => Plain::Set(set.members().map(|member| member.to_vec()).collect()),
+        ValueRef::Set(set) => match set.expiring() {
+            Some(hash) => {
+                Plain::set_of(hash.fields(now_ms).map(|field| (field.name.to_vec(), field.expiry)).collect())
+            }
+            None => Plain::Set(set.members(now_ms).map(|member| member.to_vec()).collect()),
+        },
         ValueRef::Hash(hash) => Plain::Hash(
             hash.fields(now_ms)
                 .map(|field| (field.name.to_vec(), field.value.to_vec(), field.expiry))
@@ -75,7 +80,7 @@ pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
     }
 }
 
-/// Builds an engine value from its plain form, omitting expired hash fields.
+/// Builds an engine value from its plain form, omitting expired fields and members.
 pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &EngineSettings) -> Result<Value, NotRestored> {
     let mut value = match plain {
         Plain::Text(text) => return Ok(Value::Str(StringValue::new(text, StringForm::Auto))),
@@ -83,7 +88,7 @@ pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &EngineSettings) -> 
         Plain::Json(json) => return Ok(Document::new(json.0).into_value()),
         Plain::Bloom(filter) => return Ok(Box::new(filter).into_value()),
         Plain::List(_) => List::default().into_value(),
-        Plain::Set(_) => Set::default().into_value(),
+        Plain::Set(_) | Plain::ExpiringSet(_) => Set::default().into_value(),
         Plain::Hash(_) => Hash::default().into_value(),
         Plain::SortedSet(_) => SortedSet::default().into_value(),
         Plain::Stream(_) => Box::<Stream>::default().into_value(),
@@ -92,13 +97,18 @@ pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &EngineSettings) -> 
     match (&mut value, &plain) {
         (Value::List(list), Plain::List(elements)) => extend_list(list, elements, settings),
         (Value::Set(set), Plain::Set(members)) => extend_set(set, members, settings),
+        (Value::Set(set), Plain::ExpiringSet(members)) => extend_expiring_set(set, members, now_ms, settings),
         (Value::Hash(hash), Plain::Hash(fields)) => extend_hash(hash, fields, now_ms, settings),
         (Value::SortedSet(set), Plain::SortedSet(members)) => extend_sorted_set(set, members, settings),
         (Value::Stream(stream), Plain::Stream(plain)) => extend_stream(stream, plain, settings)?,
         (Value::Array(array), Plain::Array(plain)) => extend_array(array, plain)?,
         _ => {}
     }
-    if matches!(&value, Value::Hash(hash) if hash.is_empty()) { Err(NotRestored::Gone) } else { Ok(value) }
+    match &value {
+        Value::Hash(hash) if hash.is_empty() => Err(NotRestored::Gone),
+        Value::Set(set) if set.is_empty() => Err(NotRestored::Gone),
+        _ => Ok(value),
+    }
 }
 
 /// Adds the elements of a piece to the collection stored at a key.
@@ -113,6 +123,9 @@ pub(crate) fn extend(writer: &mut Writer<'_>, key: Key<'_>, piece: &Plain) -> Re
         }
         Plain::Set(members) => {
             writer.change(key, |set, settings| extend_set(set, members, settings))?.map(Ok)
+        }
+        Plain::ExpiringSet(members) => {
+            writer.change(key, |set, settings| extend_expiring_set(set, members, now_ms, settings))?.map(Ok)
         }
         Plain::Hash(fields) => {
             writer.change(key, |hash, settings| extend_hash(hash, fields, now_ms, settings))?.map(Ok)
@@ -140,6 +153,16 @@ fn extend_set(set: &mut Set, members: &[Vec<u8>], settings: &EngineSettings) {
     set.expect(members.len(), settings);
     for member in members {
         set.add(member, settings);
+    }
+}
+
+fn extend_expiring_set(set: &mut Set, members: &[PlainMember], now_ms: u64, settings: &EngineSettings) {
+    set.expect(members.len(), settings);
+    for (member, expiry) in members.iter().filter(|(_, expiry)| expiry.is_none_or(|at_ms| at_ms > now_ms)) {
+        set.add(member, settings);
+        if expiry.is_some() {
+            set.set_expiry(member, *expiry, settings);
+        }
     }
 }
 

@@ -21,6 +21,16 @@ pub(crate) fn write(value: &Plain) -> Vec<u8> {
             out.push(kind::SET);
             put_texts(&mut out, members);
         }
+        Plain::ExpiringSet(members) => {
+            let earliest = members.iter().filter_map(|(_, expiry)| *expiry).min().unwrap_or(0);
+            out.push(kind::SET_METADATA);
+            out.extend(earliest.to_le_bytes());
+            put_length(&mut out, members.len() as u64);
+            for (member, expiry) in members {
+                put_length(&mut out, expiry.map_or(0, |at_ms| at_ms - earliest + 1));
+                put_text(&mut out, member);
+            }
+        }
         Plain::SortedSet(members) => {
             out.push(kind::ZSET_2);
             put_length(&mut out, members.len() as u64);

@@ -136,7 +136,8 @@ pub(super) fn put_command(
 
 /// The expiry that a short form sets. It follows the key.
 pub(crate) fn expiry_of(command: EngineCommand, args: &[&[u8]]) -> Option<u64> {
-    let has_expiry = matches!(command, EngineCommand::Pexpireat | EngineCommand::Hpexpireat);
+    let has_expiry =
+        matches!(command, EngineCommand::Pexpireat | EngineCommand::Hpexpireat | EngineCommand::Spexpireat);
     parse_u64(args.get(1).filter(|_| has_expiry)?)
 }
 

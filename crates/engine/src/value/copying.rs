@@ -66,7 +66,10 @@ impl CopyPrice {
             }
             ValueRef::Bloom(_) => (elements * ALLOCATION + chunks(bytes / 8192), whole),
             ValueRef::SortedSet(set) => (chunks(elements / 128) + tally::copying(set.long_bytes()?), whole),
-            ValueRef::Set(set) => (of_table(set.table()?.1), whole),
+            ValueRef::Set(set) => {
+                let indexed = set.expiring().map_or(0, |hash| of_map(hash.indexed_expiries()));
+                (of_table(set.table()?.1) + indexed, whole)
+            }
             ValueRef::Hash(hash) => (of_table(hash.table()?.1) + of_map(hash.indexed_expiries()), whole),
             // Any slice may hold most of the bytes.
             ValueRef::Array(_) => (elements / 16 + tally::copying(bytes), elements * ALLOCATION),

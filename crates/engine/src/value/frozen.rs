@@ -34,9 +34,9 @@ pub(crate) struct Frozen {
 #[derive(Debug)]
 enum FrozenBody {
     List(List),
-    /// The `u8`, here and in `Hash`, is the encoding tag that precedes the table in a snapshot.
-    Set(u8, Dictionary),
-    Hash(u8, Dictionary),
+    /// The bytes, here and in `Hash`, are the encoding tags that precede the table in a snapshot.
+    Set(&'static [u8], Dictionary),
+    Hash(&'static [u8], Dictionary),
     SortedSet(Ranked),
     Stream(Box<Stream>),
     Array(Box<Array>),
@@ -50,8 +50,13 @@ pub(crate) type Cursor = u64;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Element<'e> {
     Item(&'e [u8]),
-    Member(&'e [u8]),
-    Field { name: &'e [u8], value: &'e [u8], expiry: Option<u64> },
+    /// A member of a set, with its expiry.
+    Member(&'e [u8], Option<u64>),
+    Field {
+        name: &'e [u8],
+        value: &'e [u8],
+        expiry: Option<u64>,
+    },
     Scored(&'e [u8], f64),
     Indexed(u64, &'e [u8]),
 }
@@ -118,7 +123,7 @@ impl Frozen {
                 let (records, next) = table.scan(cursor, self.piece);
                 for record in records {
                     each(match self.body {
-                        FrozenBody::Set(..) => Element::Member(record.key()),
+                        FrozenBody::Set(..) => Element::Member(record.key(), record.expiry()),
                         _ => Element::Field {
                             name: record.key(),
                             value: text(record),
@@ -152,7 +157,7 @@ impl Frozen {
             _ if cursor != 0 => {}
             FrozenBody::List(list) => list.encode_head(out),
             FrozenBody::Set(form, table) | FrozenBody::Hash(form, table) => {
-                out.push(*form);
+                out.extend_from_slice(form);
                 table.encode_head(out);
             }
             FrozenBody::SortedSet(set) => {
@@ -163,7 +168,7 @@ impl Frozen {
         }
         self.visit(cursor, |element| match element {
             Element::Item(text) | Element::Indexed(_, text) => put_bytes(out, text),
-            Element::Member(member) => encode_field(out, member, b"", None),
+            Element::Member(member, expiry) => encode_field(out, member, b"", expiry),
             Element::Field { name, value, expiry } => encode_field(out, name, value, expiry),
             Element::Scored(member, score) => {
                 put_bytes(out, member);

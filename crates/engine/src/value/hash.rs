@@ -55,7 +55,7 @@ pub(crate) enum FieldExpiry {
 
 impl FieldExpiry {
     /// The new expiry of a field whose expiry was `old`.
-    fn after(self, old: Option<u64>) -> Option<u64> {
+    pub(crate) fn after(self, old: Option<u64>) -> Option<u64> {
         match self {
             FieldExpiry::Keep => old,
             FieldExpiry::Clear => None,
@@ -86,7 +86,7 @@ const STEP: usize = 2;
 
 const PACKED: u8 = 0;
 const EXPIRING: u8 = 1;
-const TABLE: u8 = 2;
+pub(super) const TABLE: u8 = 2;
 
 /// Bytes per entry of the expiry index, excluding the field name.
 const DUE_BYTES: usize = 40;
@@ -232,8 +232,8 @@ impl Hash {
     }
 
     /// The snapshot encoding tag and the table, if the hash is large.
-    pub(super) fn table(&self) -> Option<(u8, &Dictionary)> {
-        if let Hash::Table(table) = self { Some((TABLE, &table.fields)) } else { None }
+    pub(super) fn table(&self) -> Option<(&'static [u8], &Dictionary)> {
+        if let Hash::Table(table) = self { Some((&[TABLE], &table.fields)) } else { None }
     }
 
     /// The number of fields that have not expired at `at_ms`.
@@ -380,7 +380,12 @@ impl Hash {
         }
     }
 
-    fn become_table(&mut self, settings: &EngineSettings) {
+    /// A large hash with the fields of `table`, none of which expires.
+    pub(super) fn of_table(table: Dictionary) -> Hash {
+        Hash::Table(Box::new(Fields { fields: table, due: SharedMap::default() }))
+    }
+
+    pub(super) fn become_table(&mut self, settings: &EngineSettings) {
         if !matches!(self, Hash::Table(_)) {
             let mut table =
                 Fields { fields: Dictionary::new(settings.table_seed()), due: SharedMap::default() };

@@ -267,7 +267,9 @@ impl Generator {
     fn integer(&mut self, name: &str) -> Word {
         match name {
             "numkeys" if self.spec.group == Group::Scripting => text("0"),
-            "numkeys" | "numfields" | "numids" => text(&self.times().to_string()),
+            "numkeys" | "numfields" | "nummembers" | "num-members" | "numids" => {
+                text(&self.times().to_string())
+            }
             "bit" | "db" | "destination-db" | "index1" | "index2" => text(self.choose(&["0", "1"])),
             "cursor" | "ttl" => text("0"),
             "start" if self.plain.is_some() => text("0"),
@@ -283,8 +285,8 @@ impl Generator {
 
     fn float(&mut self, name: &str) -> Word {
         text(match name {
-            "min" => self.choose(&["-inf", "7"]),
-            "max" => self.choose(&["+inf", "7"]),
+            "min" | "score-min" => self.choose(&["-inf", "7"]),
+            "max" | "score-max" => self.choose(&["+inf", "7"]),
             "radius" | "width" | "height" => self.choose(&["1", "10000"]),
             _ => self.choose(&["1", "0.5"]),
         })
@@ -303,6 +305,7 @@ impl Generator {
             (_, "function") => &["f"],
             (_, "function-code") => &[LIBRARY],
             (_, "library-name") => &["l7"],
+            (_, "fieldset-name") => &["\u{1}\0\0\0f", "\u{1}\0\0\0f\u{1}\0\0\0g"],
             (_, "type") => &["string"],
             (Group::Bitmap, "operation") => &["AND", "OR", "XOR", "NOT", "DIFF", "ONE"],
             (_, "encoding") => &["u8"],

@@ -133,6 +133,12 @@ pub(crate) static STATES: &[State] = &[
     state("a set of integers", &[G::Set], || twice(filled("SADD k", 512, |n| (n << 40).to_string()))),
     state("a packed set", &[G::Set, G::SortedSet], || twice(filled("SADD k", 128, |n| format!("e{n}")))),
     state("a set of long members", &[G::Set], || twice(filled("SADD k", 4, long))),
+    state("a set whose members expire", &[G::Set], || {
+        looped(ELEMENTS, &format!("'SADDEX', 'k', 'PXAT', {LATER_MS} + i, 'MEMBERS', 1, i"))
+    }),
+    state("a packed set whose members expire", &[G::Set], || {
+        looped(127, &format!("'SADDEX', 'k', 'PXAT', {LATER_MS} + i, 'MEMBERS', 1, i"))
+    }),
     state("a hash", &[G::Hash], || filled("HSET k", ELEMENTS, |n| format!("{n} {n}"))),
     state("a packed hash", &[G::Hash], || filled("HSET k", 512, |n| format!("{} 1", 511 - n))),
     state("a hash of long fields", &[G::Hash], || {

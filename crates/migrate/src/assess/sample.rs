@@ -10,11 +10,10 @@ use meridian_admin::admission::Footprint;
 use meridian_client::{RoutedRequest, ServerClient};
 use meridian_engine::Plain;
 use meridian_resp::Value;
-use meridian_topology::slot_of;
+use meridian_topology::{Slot, slot_of};
 use meridian_transfer::{
     SearchIndexes,
     server::{Fetched, PageScan, ValueReader, contents},
-    unheld,
 };
 
 use crate::{
@@ -28,6 +27,8 @@ use crate::{
 const SAMPLE_KEYS: u64 = 1000;
 /// The memory of a key besides its name and its value, in bytes.
 const KEY_OVERHEAD_BYTES: u64 = 64;
+/// The type of a compressed bitmap. Each is read, because it becomes a string that may be far larger.
+const BITMAP: &str = "bitmap";
 
 /// The keys of one type.
 #[derive(Debug, Default)]
@@ -55,6 +56,8 @@ pub(super) struct Sample {
     /// The keys whose types were read, by the reply to TYPE, and their number in each group of slots.
     types: BTreeMap<String, TypeTally>,
     placement: Footprint,
+    /// The bytes of the strings that compressed bitmaps become.
+    bitmaps: BTreeMap<Slot, u64>,
     /// Whether a scan has ended before its last key.
     is_partial: bool,
     /// The number of keys whose values were read, their bytes, and the time that this took.
@@ -119,7 +122,7 @@ impl Sample {
             let tally = self.types.entry(kind.to_owned()).or_default();
             tally.keys += 1;
             let is_first = !tally.is_tried() && !kinds.values().any(|asked| *asked == kind);
-            if is_first || reads_values && (tally.is_held || !tally.is_tried()) {
+            if is_first || kind == BITMAP || reads_values && (tally.is_held || !tally.is_tried()) {
                 kinds.insert(*name, kind);
             }
         }
@@ -142,12 +145,17 @@ impl Sample {
                 return;
             }
             Err(reason) => reason,
-            Ok(Some(key)) if Plain::of_payload(&key.payload).is_none() => unheld::reason_for_type(kind),
-            Ok(Some(key)) => {
-                tally.is_held = true;
-                self.bytes += (key.name.len() + key.payload.len()) as u64;
-                return;
-            }
+            Ok(Some(key)) => match Plain::decode(&key.payload) {
+                Err(reason) => reason.to_string(),
+                Ok(value) => {
+                    if let (BITMAP, Plain::Text(text)) = (kind, value) {
+                        *self.bitmaps.entry(slot_of(name)).or_default() += text.len() as u64;
+                    }
+                    tally.is_held = true;
+                    self.bytes += (key.name.len() + key.payload.len()) as u64;
+                    return;
+                }
+            },
         };
         tally.failure.get_or_insert_with(|| (name.to_vec(), reason));
     }
@@ -156,9 +164,14 @@ impl Sample {
         self.types.values().map(|tally| tally.keys).sum()
     }
 
-    /// Spreads bytes over the slots as the keys are, or evenly if only some keys are known.
+    /// Spreads bytes over the slots as the keys are, or evenly if only some keys are known. Adds the expanded bitmaps.
     pub(super) fn footprint(&self, bytes: u64) -> Footprint {
-        if self.is_partial { Footprint::even(bytes) } else { self.placement.scaled_to(bytes) }
+        let mut footprint =
+            if self.is_partial { Footprint::even(bytes) } else { self.placement.scaled_to(bytes) };
+        for (slot, bytes) in &self.bitmaps {
+            footprint.add(*slot, *bytes);
+        }
+        footprint
     }
 
     /// Extrapolates from the keys that were read to all.

@@ -9,7 +9,6 @@ use meridian_rt::clock::wall_ms;
 use meridian_transfer::{
     Difference, Tolerance,
     server::{Fetched, ValueReader, libraries},
-    unheld,
 };
 
 use super::{KeySet, each_page_of, key_count};
@@ -80,21 +79,17 @@ impl Sides {
         let Some(targets) = reader.take(&mut self.target, db, &mut asked)? else { return Ok(None) };
         names.extend(asked);
         let pairs = targets.into_iter().filter_map(|read| {
-            Some(KeyPair { name: read.name.to_vec(), source: sources.remove(read.name)?, target: read.key })
+            let source = match (sources.remove(read.name)?, &read.key) {
+                // The database may lack the key because it cannot hold it, and then the reason is what counts.
+                (Ok(Some(key)), Ok(None)) => match Plain::decode(&key.payload) {
+                    Ok(_) => Ok(Some(key)),
+                    Err(reason) => Err(reason.to_string()),
+                },
+                (source, _) => source,
+            };
+            Some(KeyPair { name: read.name.to_vec(), source, target: read.key })
         });
-        let mut pairs: Vec<KeyPair> = pairs.collect();
-        self.explain_unheld(db, &mut pairs)?;
-        Ok(Some(pairs))
-    }
-
-    /// Replaces the source's value by the reason, for the keys that the database lacks because it cannot hold them.
-    fn explain_unheld(&mut self, db: u64, pairs: &mut [KeyPair]) -> Result<()> {
-        let is_unheld = |pair: &&mut KeyPair| matches!((&pair.source, &pair.target), (Ok(Some(key)), Ok(None)) if Plain::of_payload(&key.payload).is_none());
-        let pairs: Vec<&mut KeyPair> = pairs.iter_mut().filter(is_unheld).collect();
-        let names: Vec<&[u8]> = pairs.iter().map(|pair| &pair.name[..]).collect();
-        let reasons = unheld::reasons_at(&mut self.source, db, &names)?;
-        pairs.into_iter().zip(reasons).for_each(|(pair, reason)| pair.source = Err(reason));
-        Ok(())
+        Ok(Some(pairs.collect()))
     }
 
     /// Compares keys while neither side takes writes, and calls `each` with those of every batch that differ.

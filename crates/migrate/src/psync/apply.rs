@@ -9,7 +9,7 @@ use std::{
 use meridian_engine::{Plain, RdbError, RdbFile, RdbItem};
 use meridian_resp::{Progress, RequestLimits, RequestParser};
 use meridian_rt::{Backoff, Retry};
-use meridian_transfer::{Crossings, FollowError, FollowWriter, unheld};
+use meridian_transfer::{Crossings, FollowError, FollowWriter};
 
 use super::{
     Stream,
@@ -219,10 +219,10 @@ impl Applier<'_> {
             match &item {
                 RdbItem::Database(number) => db = *number,
                 // Every comparison names the key, so no cutover passes it until it is deleted at the source.
-                RdbItem::Key { key, payload, .. } if Plain::of_payload(payload).is_none() => {
+                RdbItem::Key { key, payload, .. } if let Err(reason) = Plain::decode(payload) => {
                     left_out += 1;
                     if left_out <= NAMED_MAX {
-                        let key = DifferingKey::new(db, key, &unheld::reason_for_payload(payload));
+                        let key = DifferingKey::new(db, key, &reason.to_string());
                         (self.reporter)(MigrateEvent::Note(format!("left out: {key}")));
                     }
                     continue;

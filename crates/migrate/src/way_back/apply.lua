@@ -106,7 +106,7 @@ local function apply(number, first, last, key, must_exist)
   end
   local reply = tally(redis.call(unpack(ARGV, first, last)))
   if name == 'RENAME' then return redis.call('SISMEMBER', stale, key) == 1 end
-  if name == 'HPEXPIREAT' or name == 'HPERSIST' then
+  if name == 'HPEXPIREAT' or name == 'HPERSIST' or name == 'SPEXPIREAT' or name == 'SPERSIST' then
     for _, code in ipairs(reply) do
       if code == -2 then return true end
     end

@@ -58,13 +58,13 @@ local function hash_unordered(elements, width)
   return string.format('%.0f', sum)
 end
 
--- The hash of the times at which fields expire, and the first of them, or 0.
-local function field_expiries(key, entries)
+-- The hash of the times at which fields or members expire, and the first of them, or 0. Each has `width` entries.
+local function field_expiries(key, entries, width, command, keyword)
   local expiring, first = {}, 0
   for from = 1, #entries, 2000 do
     local fields = {}
-    for at = from, math.min(from + 1999, #entries), 2 do fields[#fields + 1] = entries[at] end
-    for at, time in ipairs(redis.pcall('HPEXPIRETIME', key, 'FIELDS', #fields, unpack(fields))) do
+    for at = from, math.min(from + 1999, #entries), width do fields[#fields + 1] = entries[at] end
+    for at, time in ipairs(redis.pcall(command, key, keyword, #fields, unpack(fields))) do
       if time > 0 then
         expiring[#expiring + 1] = { fields[at], string.format('%.0f', time) }
         if first == 0 or time < first then first = time end
@@ -120,9 +120,10 @@ local function digest(key)
   if not value or is_error(value) then return hash({ kind, length }), expiry(key), 0, false end
   local more, field_expiry = '', 0
   if kind == 'set' then
+    more, field_expiry = field_expiries(key, value, 1, 'SPEXPIRETIME', 'MEMBERS')
     value = hash_unordered(value, 1)
   elseif kind == 'hash' then
-    more, field_expiry = field_expiries(key, value)
+    more, field_expiry = field_expiries(key, value, 2, 'HPEXPIRETIME', 'FIELDS')
     value = hash_unordered(value, 2)
   elseif kind == 'stream' then
     more = stream_state(key)

@@ -13,7 +13,9 @@ use meridian_router::pubsub::{ChannelSpace, Hub, Message};
 pub(crate) fn publish(hub: &Hub, effects: &[Effect]) {
     for effect in effects {
         match effect {
-            Effect::Event { name, key, wanted: flags, .. } => publish_event(hub, *flags, name, key),
+            Effect::Event { name, key, subkeys, wanted: flags, .. } => {
+                publish_event(hub, *flags, name, key, subkeys)
+            }
             Effect::Published { database, shard, channel, payload } => hub.announce(&Message {
                 database: *database,
                 space: if *shard { ChannelSpace::ShardChannels } else { ChannelSpace::Channels },
@@ -26,7 +28,7 @@ pub(crate) fn publish(hub: &Hub, effects: &[Effect]) {
 }
 
 /// Publishes one event on the channels that `flags`, the value of `notify-keyspace-events`, enables.
-fn publish_event(hub: &Hub, flags: i64, name: &str, key: &KeyAt) {
+fn publish_event(hub: &Hub, flags: i64, name: &str, key: &KeyAt, subkeys: &[Box<[u8]>]) {
     let publish_on = |kind: &str, suffix: &[u8], payload: &[u8]| {
         let mut channel = format!("__{kind}@{}__:", key.db_index).into_bytes();
         channel.extend_from_slice(suffix);
@@ -42,5 +44,26 @@ fn publish_event(hub: &Hub, flags: i64, name: &str, key: &KeyAt) {
     }
     if flags & events::KEYEVENT != 0 {
         publish_on("keyevent", name.as_bytes(), &key.key);
+    }
+    if subkeys.is_empty() {
+        return;
+    }
+    let name = name.as_bytes();
+    let with_length = |text: &[u8]| [format!("{}:", text.len()).as_bytes(), text].concat();
+    let listed = subkeys.iter().map(|subkey| with_length(subkey)).collect::<Vec<_>>().join(&b',');
+    if flags & events::SUBKEYSPACE != 0 {
+        publish_on("subkeyspace", &key.key, &[name, b"|", &listed].concat());
+    }
+    if flags & events::SUBKEYEVENT != 0 {
+        publish_on("subkeyevent", name, &[&with_length(&key.key)[..], b"|", &listed].concat());
+    }
+    // A newline in the key would make the channel ambiguous.
+    if flags & events::SUBKEYSPACE_ITEM != 0 && !key.key.contains(&b'\n') {
+        for subkey in subkeys {
+            publish_on("subkeyspaceitem", &[&key.key[..], b"\n", subkey].concat(), name);
+        }
+    }
+    if flags & events::SUBKEYSPACE_EVENT != 0 {
+        publish_on("subkeyspaceevent", &[name, b"|", &key.key].concat(), &listed);
     }
 }

@@ -57,6 +57,7 @@ impl QuotaRole {
                 | C::ClientTracking
                 | C::ClientCaching
                 | C::ClientNoTouch
+                | C::ClientCapa
                 | C::SentinelGetMasterAddrByName
                 | C::SentinelMaster
                 | C::SentinelSentinels

@@ -194,16 +194,27 @@ impl Connection {
         words: &[&[u8]],
     ) -> CommandStep {
         let Connection { session, db, builder, output, slice, .. } = self;
+        let (fields, with_fields);
+        let sent = if call.command == Command::Engine(meridian_command::EngineCommand::HimportSet) {
+            fields = session.fieldsets.fields(words[3], session.queued());
+            with_fields = [&words[..3], &[&fields[..]], &words[4..]].concat();
+            &with_fields[..]
+        } else {
+            words
+        };
         if session.transaction().is_some() && queues(call.command) {
-            exec::queue(session, db, builder, context, call, words);
+            exec::queue(session, db, builder, context, call, sent);
             return CommandStep::Taken;
         }
         let step = match call.command {
             Command::Engine(command) => {
-                let call = ShardCommand { command, words, name: words.len() - call.args.len(), once: None };
+                let call =
+                    ShardCommand { command, words: sent, name: words.len() - call.args.len(), once: None };
                 for_shards::take(session, db, builder, context, call)
             }
-            Command::Proxy(ProxyCommand::Exec) => exec::begin(session, db, builder, context, output),
+            Command::Proxy(ProxyCommand::Exec) => {
+                exec::begin(session, db, builder, context, output, call.args)
+            }
             Command::Proxy(ProxyCommand::Watch) => exec::begin_watch(session, db, builder, context, call),
             Command::Proxy(command) => {
                 slice.time_command();

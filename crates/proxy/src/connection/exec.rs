@@ -124,6 +124,7 @@ pub(super) fn begin(
     builder: &mut BatchBuilder,
     context: CommandContext,
     output: &Output,
+    conditions: Args<'_>,
 ) -> CommandStep {
     let Some(mut transaction) = session.take_transaction() else {
         let error = ReplyError::new("ERR EXEC without MULTI");
@@ -137,6 +138,7 @@ pub(super) fn begin(
     }
     let setting = setting(context);
     let account = Arc::clone(session.account());
+    transaction.require(conditions, &account, builder.table().format());
     let audited = audit::accepted(db, transaction.queued());
     let watched = watches.as_ref().map_or(&[][..], |watches| &watches.begun);
     match transaction.prepare_once(watched, builder.table(), setting, &account, db) {

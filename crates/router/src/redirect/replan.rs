@@ -132,6 +132,10 @@ pub(crate) fn split_by_shard(
 fn where_to(record: &Record<'_>, table: &RoutingTable, database: DatabaseId) -> Result<Plan, ReplyError> {
     use EngineCommand as C;
     let spec = record.head.command.spec();
+    if record.head.command == C::ExecIf {
+        // The other commands of its transaction depend on it.
+        return Err(ReplyError::TRANSACTION_OVER_SHARDS);
+    }
     if spec.route == Route::Keys && spec.single_key().is_some() {
         return link_of(record, table, database).map(Plan::One).ok_or(ReplyError::NO_MAP);
     }

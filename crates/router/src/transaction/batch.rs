@@ -69,6 +69,8 @@ pub(crate) fn may_join(record: &Record<'_>) -> bool {
     let names_its_keys = |call: Record<'_>| {
         let spec = call.head.command.spec();
         match spec.route {
+            // A batch has no place for the conditions of EXEC.
+            _ if spec.is_internal() => false,
             Route::Keys if spec.single_key().is_some() => true,
             Route::Keys | Route::SplitKeys => {
                 spec.pattern_positions(&call.call().0).is_empty() && !call.keys().is_empty()
@@ -85,7 +87,7 @@ pub(crate) fn may_join(record: &Record<'_>) -> bool {
             record.conditions().is_some_and(|watched| watched.is_empty())
                 && record.inner().all(names_its_keys)
         }
-        _ => !command.spec().is_internal() && names_its_keys(wire::without_key(record.clone())),
+        _ => names_its_keys(wire::without_key(record.clone())),
     }
 }
 

@@ -27,27 +27,15 @@ pub(super) fn merge(protocol: Protocol, replies: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The value of the last option with this name, in a read of streams that a shard has accepted.
-fn option<'a>(call: &Record<'a>, name: &[u8]) -> Option<&'a [u8]> {
-    let [mut options, ..] = call.streams()?;
-    let mut found = None;
-    while let [option, value, ..] = options {
-        let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
-        found = is(name).then_some(*value).or(found);
-        options = options.get(if is(b"GROUP") { 3 } else { 2 - usize::from(is(b"NOACK")) }..)?;
-    }
-    found
-}
-
 /// Whether a command also takes the idle entries of other consumers.
 pub(super) fn claims(call: &Record<'_>) -> bool {
-    option(call, b"CLAIM").is_some()
+    call.stream_option(b"CLAIM").is_some()
 }
 
 /// The condition of `TX-WAIT` for the streams at these positions; `None` if the command reads no streams.
 pub(super) fn wait_condition(call: &Record<'_>, positions: &[usize]) -> Option<Vec<u8>> {
     let [_, _, ids] = call.streams()?;
-    let words: Vec<&[u8]> = match option(call, b"GROUP") {
+    let words: Vec<&[u8]> = match call.stream_option(b"GROUP") {
         Some(group) => vec![b"group", group],
         // A shard has accepted the id, so it has spaces only before its numbers.
         None => {

@@ -31,6 +31,12 @@ fn wait_record(call: &Record<'_>, keys: &[&[u8]], positions: &[usize]) -> Vec<u8
     let condition =
         streams::wait_condition(call, positions).unwrap_or_else(|| match call.head.command.spec().group {
             Group::SortedSet => b"zset".to_vec(),
+            _ if let (EngineCommand::Blmovem, [_, _, _, _, _, selector, count, _]) =
+                (call.head.command, call.args().as_slice())
+                && selector.eq_ignore_ascii_case(b"EXACTLY") =>
+            {
+                [&b"elements "[..], count].concat()
+            }
             _ => b"list".to_vec(),
         });
     let args: Vec<&[u8]> =
@@ -39,8 +45,9 @@ fn wait_record(call: &Record<'_>, keys: &[&[u8]], positions: &[usize]) -> Vec<u8
 }
 
 fn awaited_keys<'a>(call: &Record<'a>) -> Vec<&'a [u8]> {
+    use EngineCommand as C;
     let mut keys = call.keys();
-    if matches!(call.head.command, EngineCommand::Blmove | EngineCommand::Brpoplpush) {
+    if matches!(call.head.command, C::Blmove | C::Brpoplpush | C::Blmovem | C::Bzmove) {
         keys.truncate(1);
     }
     keys

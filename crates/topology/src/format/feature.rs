@@ -160,7 +160,7 @@ features! {
     Authors = 6,
     /// `SENTINEL` has the subcommands that clients probe a Sentinel with; older formats reject them.
     SentinelProbes = 6,
-    /// `redis.REDIS_VERSION` in scripts is 8.8.0, as in `INFO`; in older formats it is 7.4.0.
+    /// `redis.REDIS_VERSION` in scripts is 8.8.0; in older formats it is 7.4.0.
     ScriptVersion = 6,
     /// Databases, timelines and the branches of a log have random ids, which backups and segments carry; older formats
     /// identify them by counters, which a recovery or a rollback of the disks can take back.
@@ -282,6 +282,15 @@ features! {
     FollowReads = 8,
     /// A shard remembers which keys a restore has written into an open database.
     RestoreProgress = 8,
+    /// The commands and options of Redis 8.10 and 8.12 and of Valkey 9.2, expiring set members, and the notifications for
+    /// single fields.
+    Redis812 = 8,
+    /// Scripts have Valkey's `server`, and `redis.REDIS_VERSION` is 8.10.0.
+    ScriptServer = 8,
+    /// `RESTORE` judges a payload by its content; older formats reject the RDB versions that they do not know.
+    PayloadsByContent = 8,
+    /// `FT.CREATE` takes `TEMPORARY`.
+    TemporaryIndexes = 8,
 }
 
 #[cfg(test)]
@@ -406,6 +415,10 @@ mod tests {
                 Revocations,
                 FollowReads,
                 RestoreProgress,
+                Redis812,
+                ScriptServer,
+                PayloadsByContent,
+                TemporaryIndexes,
             ],
         ),
     ];

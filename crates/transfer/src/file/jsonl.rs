@@ -72,7 +72,7 @@ enum JsonlLine {
     },
     String(KeyLine<Text>),
     List(KeyLine<Vec<Text>>),
-    Set(KeyLine<Vec<Text>>),
+    Set(KeyLine<Members>),
     Hash(KeyLine<Hash>),
     Zset(KeyLine<Vec<(Text, Score)>>),
     Stream(KeyLine<JsonlStream>),
@@ -81,6 +81,33 @@ enum JsonlLine {
     Json(KeyLine<String>),
     /// The payload of DUMP.
     Bloom(KeyLine<Text>),
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(untagged, expecting = "a list of strings, or of {\"member\", \"expires_at\"}")]
+enum Members {
+    Texts(Vec<Text>),
+    Expiring(Vec<Member>),
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Member {
+    member: Text,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expires_at: Option<u64>,
+}
+
+impl Members {
+    fn into_plain(self) -> Result<Plain, String> {
+        match self {
+            Members::Texts(members) => bytes(members).map(Plain::Set),
+            Members::Expiring(members) => {
+                let members = members.into_iter().map(|one| Ok((one.member.bytes()?, one.expires_at)));
+                members.collect::<Result<_, String>>().map(Plain::set_of)
+            }
+        }
+    }
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -167,7 +194,12 @@ pub(crate) fn write(out: &mut dyn Write, key: &super::DumpedKey, value: Plain) -
     let line = match value {
         Plain::Text(text) => JsonlLine::String(keyed(key, text.into())),
         Plain::List(elements) => JsonlLine::List(keyed(key, texts(elements))),
-        Plain::Set(members) => JsonlLine::Set(keyed(key, texts(members))),
+        Plain::Set(members) => JsonlLine::Set(keyed(key, Members::Texts(texts(members)))),
+        Plain::ExpiringSet(members) => {
+            let members =
+                members.into_iter().map(|(member, expires_at)| Member { member: member.into(), expires_at });
+            JsonlLine::Set(keyed(key, Members::Expiring(members.collect())))
+        }
         Plain::Hash(fields) => {
             let is_simple =
                 fields.iter().all(|(name, _, expiry)| expiry.is_none() && std::str::from_utf8(name).is_ok());
@@ -324,7 +356,7 @@ impl JsonlReader {
             }
             JsonlLine::String(key) => return item(key, |text| text.bytes().map(Plain::Text)),
             JsonlLine::List(key) => return item(key, |elements| bytes(elements).map(Plain::List)),
-            JsonlLine::Set(key) => return item(key, |members| bytes(members).map(Plain::Set)),
+            JsonlLine::Set(key) => return item(key, Members::into_plain),
             JsonlLine::Hash(key) => return item(key, hash),
             JsonlLine::Zset(key) => return item(key, sorted_set),
             JsonlLine::Stream(key) => return item(key, stream),
@@ -394,6 +426,7 @@ mod tests {
             Plain::Text(binary()),
             Plain::List(vec![b"a".to_vec(), binary()]),
             Plain::Set(vec![b"a".to_vec(), binary()]),
+            Plain::ExpiringSet(vec![(b"a".to_vec(), None), (binary(), Some(4_102_444_800_000))]),
             Plain::Hash(vec![(b"base64".to_vec(), binary(), None)]),
             Plain::Hash(vec![(binary(), b"v".to_vec(), Some(7))]),
             Plain::SortedSet(vec![(b"a".to_vec(), 0.1 + 0.2)]),

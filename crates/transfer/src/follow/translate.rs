@@ -17,8 +17,8 @@ use crate::database::{DB_INDEX_COUNT, head};
 const GROUP_BYTES_MAX: usize = PART_BYTES - (1 << 20);
 /// Errors show this many bytes of a command's name and of its key.
 const SHOWN_BYTES: usize = 128;
-/// Commands of a stream that change no data.
-const IGNORED: [&[u8]; 4] = [b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH"];
+/// Commands of a stream that change no data. BLESS only shields a key from the source's eviction.
+const IGNORED: [&[u8]; 5] = [b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"BLESS"];
 
 /// Collects the records of one group, for each shard.
 #[derive(Debug)]

@@ -61,6 +61,16 @@ pub fn commands(key: &[u8], value: &Plain, piece: usize) -> Vec<Vec<Vec<u8>>> {
         Plain::Set(members) => {
             spread(&words!["SADD", key], members.iter().map(|member| words![member]), piece)
         }
+        Plain::ExpiringSet(members) => {
+            let mut commands =
+                spread(&words!["SADD", key], members.iter().map(|(member, _)| words![member]), piece);
+            let expiring = members.iter().filter_map(|(member, expiry)| Some((member, (*expiry)?)));
+            commands.extend(
+                expiring
+                    .map(|(member, at)| words!["SPEXPIREAT", key, at.to_string(), "MEMBERS", "1", member]),
+            );
+            commands
+        }
         Plain::SortedSet(members) => spread(
             &words!["ZADD", key],
             members.iter().map(|(member, score)| words![format!("{score:e}"), member]),
@@ -229,7 +239,7 @@ fn group(key: &[u8], group: &PlainGroup) -> Vec<Words> {
     commands
 }
 
-/// The command that reads a value's length, and its reply. A JSON document has none, and a hash whose fields expire has no fixed one.
+/// The command that reads a value's length, and its reply. A JSON document has none, and a hash or set whose parts expire has no fixed one.
 pub(super) fn length_check(value: &Plain) -> Option<(&'static str, usize)> {
     Some(match value {
         Plain::Text(text) => ("STRLEN", text.len()),
@@ -239,6 +249,6 @@ pub(super) fn length_check(value: &Plain) -> Option<(&'static str, usize)> {
         Plain::Hash(fields) if fields.iter().all(|(.., expiry)| expiry.is_none()) => ("HLEN", fields.len()),
         Plain::Stream(stream) => ("XLEN", stream.entries.len()),
         Plain::Array(array) => ("ARCOUNT", array.elements.len()),
-        Plain::Hash(_) | Plain::Json(_) | Plain::Bloom(_) => return None,
+        Plain::Hash(_) | Plain::ExpiringSet(_) | Plain::Json(_) | Plain::Bloom(_) => return None,
     })
 }

@@ -51,8 +51,9 @@ pub struct ValueReader {
     pub has_exact_expiry: Option<bool>,
     /// How far its clock is ahead of this machine's, in milliseconds.
     pub clock_offset_ms: i64,
-    /// Whether it may have HPEXPIRETIME.
+    /// Whether it may have HPEXPIRETIME, and SPEXPIRETIME.
     has_field_expiry: bool,
+    has_member_expiry: bool,
     /// Whether a key that it does not DUMP is read with the commands of its type.
     reads_by_type: bool,
     /// The keys of the next batch. It follows the sizes of the values, so that the server buffers few that are dropped.
@@ -74,6 +75,7 @@ impl ValueReader {
             has_exact_expiry: None,
             clock_offset_ms,
             has_field_expiry: true,
+            has_member_expiry: true,
             reads_by_type,
             window,
         }
@@ -93,6 +95,7 @@ impl ValueReader {
             has_dump: !matches!(reply(&[b"DUMP", &key])?, Value::Error(_)),
             has_exact_expiry: Some(reply(&[b"PEXPIRETIME", &key])?.as_integer().is_some()),
             has_field_expiry: !is_lacking(&reply(&[b"HPEXPIRETIME", &key, b"FIELDS", b"1", b"f"])?),
+            has_member_expiry: !is_lacking(&reply(&[b"SPEXPIRETIME", &key, b"MEMBERS", b"1", b"m"])?),
             ..untried
         })
     }
@@ -255,16 +258,16 @@ impl ValueReader {
                             before
                         }
                     }
-                    (PagedValue::FieldExpiries { fields, .. }, refusal) if is_lacking(refusal) => {
+                    (PagedValue::FieldExpiries { fields, is_set, .. }, refusal) if is_lacking(refusal) => {
                         let times = vec![-1; fields.len()];
-                        PagedValue::hash(fields, times)
+                        PagedValue::expiring(fields, times, is_set)
                     }
                     (_, Value::Error(error)) if error.starts_with("WRONGTYPE") => {
                         PagedValue::failed(ValueReader::CHANGED)
                     }
                     (_, Value::Error(refusal)) => PagedValue::failed(refusal),
                     (before, page) => before
-                        .with_page(page, *count, self.has_field_expiry)
+                        .with_page(page, *count, self)
                         .unwrap_or_else(|| PagedValue::failed("a reply is not understood")),
                 };
             }
@@ -294,12 +297,6 @@ impl ValueReader {
     }
 }
 
-/// Whether meridian has the type that `TYPE` calls `kind`.
-pub(crate) fn has_type(kind: &str) -> bool {
-    let reply = Value::Simple(kind.as_bytes().to_vec().into());
-    !matches!(PagedValue::of_type(&reply), PagedValue::Done(Err(_)))
-}
-
 /// Whether a reply says that the server lacks the command. One that it has and forbids is a refusal.
 fn is_lacking(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with("ERR") && ErrorClass::of(text) == ErrorClass::Final)
@@ -327,8 +324,9 @@ enum PagedValue {
         cursor: Vec<u8>,
         fields: BTreeMap<Vec<u8>, Vec<u8>>,
     },
-    /// The fields of a hash, of which the first have their replies to HPEXPIRETIME.
+    /// The fields of a hash or the members of a set, of which the first have their replies to HPEXPIRETIME or SPEXPIRETIME.
     FieldExpiries {
+        is_set: bool,
         fields: Vec<(Vec<u8>, Vec<u8>)>,
         times: Vec<i64>,
     },
@@ -363,6 +361,7 @@ impl PagedValue {
             (_, "hash") => PagedValue::Hash { cursor, fields: BTreeMap::new() },
             (_, "stream") => PagedValue::Stream { from: (0, 0), stream: PlainStream::default() },
             (_, "array") => PagedValue::Array { from: 0, elements: Vec::new() },
+            (_, "bitmap") => PagedValue::failed("a compressed bitmap can be read only with DUMP"),
             (_, other) => PagedValue::failed(&format!("it has the type {other}, which meridian lacks")),
         }
     }
@@ -392,9 +391,11 @@ impl PagedValue {
             PagedValue::Set { cursor, .. } => words!["SSCAN", key, cursor, "COUNT", count],
             PagedValue::SortedSet { cursor, .. } => words!["ZSCAN", key, cursor, "COUNT", count],
             PagedValue::Hash { cursor, .. } => words!["HSCAN", key, cursor, "COUNT", count],
-            PagedValue::FieldExpiries { fields, times } => {
+            PagedValue::FieldExpiries { fields, times, is_set } => {
+                let [command, keyword] =
+                    if *is_set { ["SPEXPIRETIME", "MEMBERS"] } else { ["HPEXPIRETIME", "FIELDS"] };
                 let names = fields[times.len()..].iter().take(page_elements).map(|(name, _)| name.clone());
-                let head = words!["HPEXPIRETIME", key, "FIELDS", names.len().to_string()];
+                let head = words![command, key, keyword, names.len().to_string()];
                 head.into_iter().chain(names).collect()
             }
             PagedValue::Stream { from, .. } => words!["XRANGE", key, id(*from), "+", "COUNT", count],
@@ -407,7 +408,7 @@ impl PagedValue {
     }
 
     /// Adds the reply to [`PagedValue::next_command`]. `None` if it is not understood.
-    fn with_page(self, page: &Value, page_elements: usize, has_field_expiry: bool) -> Option<PagedValue> {
+    fn with_page(self, page: &Value, page_elements: usize, reader: &ValueReader) -> Option<PagedValue> {
         Some(match self {
             PagedValue::Text | PagedValue::Json if *page == Value::Null => PagedValue::Done(Ok(None)),
             PagedValue::Text => PagedValue::done(false, Plain::Text(text(page)?)),
@@ -431,9 +432,9 @@ impl PagedValue {
                     PagedValue::List(read)
                 }
             }
-            PagedValue::FieldExpiries { fields, mut times } => {
+            PagedValue::FieldExpiries { fields, mut times, is_set } => {
                 times.extend(each(page, Value::as_integer).filter(|page| !page.is_empty())?);
-                PagedValue::hash(fields, times)
+                PagedValue::expiring(fields, times, is_set)
             }
             PagedValue::Stream { mut stream, .. } => {
                 let entries = each(page, |entry| {
@@ -468,7 +469,7 @@ impl PagedValue {
             }
             scanned => {
                 let [cursor, found] = page.as_array()? else { return None };
-                scanned.with_scanned(text(cursor)?, each(found, text)?, has_field_expiry)?
+                scanned.with_scanned(text(cursor)?, each(found, text)?, reader)?
             }
         })
     }
@@ -487,14 +488,22 @@ impl PagedValue {
         Some(PagedValue::Bloom { cursor, filter: Some(filter) })
     }
 
-    fn with_scanned(self, cursor: Vec<u8>, found: Words, has_field_expiry: bool) -> Option<PagedValue> {
+    fn with_scanned(self, cursor: Vec<u8>, found: Words, reader: &ValueReader) -> Option<PagedValue> {
         let is_last = cursor == b"0";
         let mut found = found.into_iter();
         Some(match self {
             PagedValue::Set { mut members, .. } => {
                 members.extend(found);
                 match is_last {
-                    true => PagedValue::done(members.is_empty(), Plain::Set(members.into_iter().collect())),
+                    true => {
+                        let times =
+                            if reader.has_member_expiry { Vec::new() } else { vec![-1; members.len()] };
+                        PagedValue::expiring(
+                            members.into_iter().map(|member| (member, Vec::new())).collect(),
+                            times,
+                            true,
+                        )
+                    }
                     false => PagedValue::Set { cursor, members },
                 }
             }
@@ -513,9 +522,9 @@ impl PagedValue {
                 while let Some(name) = found.next() {
                     fields.insert(name, found.next()?);
                 }
-                let times = if has_field_expiry { Vec::new() } else { vec![-1; fields.len()] };
+                let times = if reader.has_field_expiry { Vec::new() } else { vec![-1; fields.len()] };
                 match is_last {
-                    true => PagedValue::hash(fields.into_iter().collect(), times),
+                    true => PagedValue::expiring(fields.into_iter().collect(), times, false),
                     false => PagedValue::Hash { cursor, fields },
                 }
             }
@@ -523,15 +532,20 @@ impl PagedValue {
         })
     }
 
-    /// A hash is done once every field has its reply to HPEXPIRETIME: -1 without an expiry, -2 if it is gone.
-    fn hash(fields: Vec<(Vec<u8>, Vec<u8>)>, times: Vec<i64>) -> PagedValue {
+    /// A hash or a set is done once every field or member has its time: -1 without an expiry, -2 if it is gone.
+    fn expiring(fields: Vec<(Vec<u8>, Vec<u8>)>, times: Vec<i64>, is_set: bool) -> PagedValue {
         if times.len() < fields.len() {
-            return PagedValue::FieldExpiries { fields, times };
+            return PagedValue::FieldExpiries { is_set, fields, times };
         }
         let fields = fields.into_iter().zip(times).filter(|(_, time)| *time != -2);
         let fields: Vec<_> =
             fields.map(|((name, value), time)| (name, value, u64::try_from(time).ok())).collect();
-        PagedValue::done(fields.is_empty(), Plain::Hash(fields))
+        let is_empty = fields.is_empty();
+        let value = match is_set {
+            true => Plain::set_of(fields.into_iter().map(|(member, _, expiry)| (member, expiry)).collect()),
+            false => Plain::Hash(fields),
+        };
+        PagedValue::done(is_empty, value)
     }
 }
 

@@ -12,7 +12,7 @@ use super::{
     pieces::{self, words},
     room::RoomGuard,
 };
-use crate::{DumpedKey, TransferError, name_in_slot, unheld};
+use crate::{DumpedKey, TransferError, name_in_slot};
 
 /// The longest payload that is tried with RESTORE, which occupies the target while it runs.
 const RESTORE_BYTES_MAX: usize = 8 << 20;
@@ -21,6 +21,8 @@ const COMPRESSION_MARK: u8 = 0xc3;
 /// LZF expands at most 88 times, so a payload up to this length stays within the
 /// [margin](meridian_admin::admission::NODE_CREDIT_DIVISOR) of its request's weight.
 const UNMEASURED_BYTES_MAX: usize = 128;
+/// The first bytes of payloads that may be a compressed bitmap, which expands without a bound: its type, and metadata.
+const BITMAP_STARTS: [u8; 2] = [33, 243];
 /// The initial and the minimum size of pieces, in bytes. Pieces shrink while the target refuses them as too large.
 const PIECE_BYTES_MAX: usize = 512 << 10;
 const PIECE_BYTES_MIN: usize = 128;
@@ -46,7 +48,7 @@ pub(super) enum Restored {
     Exists,
     /// The value is too large, or the target has refused its payload.
     NeedsPieces(Box<Plain>),
-    /// The target has refused a payload with this error, and meridian cannot decode it.
+    /// The target has refused a payload that meridian cannot decode, for this reason.
     Undecodable(String),
 }
 
@@ -101,9 +103,10 @@ impl ImportWriter {
         let outcomes = keys.iter().zip(large).map(|(key, large)| match large.ok_or_else(|| replies.next()) {
             Ok(value) => Restored::NeedsPieces(value),
             Err(Some(Value::Error(error))) if error.starts_with("BUSYKEY") => Restored::Exists,
-            Err(Some(Value::Error(error))) => match Plain::of_payload(&key.payload) {
-                Some(value) => Restored::NeedsPieces(Box::new(value)),
-                None => Restored::Undecodable(error),
+            Err(Some(Value::Error(error))) => match Plain::decode(&key.payload) {
+                Ok(value) => Restored::NeedsPieces(Box::new(value)),
+                Err(reason) if self.is_meridian => Restored::Undecodable(reason.to_string()),
+                Err(reason) => Restored::Undecodable(format!("{reason}, and the target answers: {error}")),
             },
             Err(_) => Restored::Written,
         });
@@ -113,7 +116,8 @@ impl ImportWriter {
     /// Meridian reads every encoding, so a payload is decoded only to learn its size.
     fn sends_as_is(&self, payload: &[u8]) -> bool {
         let is_uncompressed = || payload.len() <= RESTORE_BYTES_MAX && !payload.contains(&COMPRESSION_MARK);
-        self.is_meridian && (payload.len() <= UNMEASURED_BYTES_MAX || is_uncompressed())
+        let may_be_bitmap = payload.first().is_some_and(|start| BITMAP_STARTS.contains(start));
+        self.is_meridian && !may_be_bitmap && (payload.len() <= UNMEASURED_BYTES_MAX || is_uncompressed())
     }
 
     /// Sends requests that add data, as far as the nodes have room for them.
@@ -272,9 +276,7 @@ pub fn replace_keys(
     let outcomes = writer.restore(server, db, keys)?.into_iter().zip(keys).map(|(restored, key)| {
         Ok(match restored {
             Restored::Written | Restored::Exists => None,
-            Restored::Undecodable(error) => {
-                Some(format!("{} ({error})", unheld::reason_for_payload(&key.payload)))
-            }
+            Restored::Undecodable(reason) => Some(reason),
             Restored::NeedsPieces(value) => match writer.write_in_pieces(server, db, key, &value)? {
                 WriteOutcome::Refused(reason) => Some(reason),
                 WriteOutcome::Written | WriteOutcome::Exists => None,

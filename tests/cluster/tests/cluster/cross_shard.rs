@@ -32,6 +32,11 @@ XREADGROUP GROUP g me STREAMS a b > >; XREADGROUP GROUP g me STREAMS a b > >; XP
 XADD a 3-1 f x; XREADGROUP GROUP g me STREAMS a c > >; XPENDING a g; XREAD COUNT 1 BLOCK 10 STREAMS c b a 0 + 1-1; XREAD STREAMS a b 0 bad
 XREAD BLOCK 10 STREAMS a b $ $; XREAD BLOCK soon STREAMS a b $ $; XREADGROUP GROUP g me BLOCK 10 STREAMS b a > >; XREAD STREAMS a b 0
 XADD b 4-1 f y; WATCH a b; EVAL return~redis.call('xreadgroup','group','g','me','streams','a','b','>','>') 2 a b; MULTI; XLEN a; EXEC; FLUSHDB
+MSET a 1 b 2; MULTI; SET c 3; INCR d; EXEC IFEQ a 1 IFNE b 1 NX c XX b; MULTI; SET c 4; EXEC IFEQ a 1 NX d; MULTI; PING; EXEC XX none; GET c
+RPUSH {b}l x; MULTI; DEL c; EXEC IFEQ {b}l x; MULTI; DEL c; EXEC NX a NX; MULTI; INCR a; EXEC IFEQ a 1; MULTI; INCR a; EXEC IFEQ a 1; MGET a c
+SETRANGE b 9000 x; MULTI; SET a 5; EXEC IFNE b 2; MULTI; SET a 6; EXEC NX b; GET a; FLUSHDB
+RPUSH a 1 2 3; BLMOVEM a b LEFT LEFT 0.01 EXACTLY 4 OBO; BLMOVEM a b LEFT LEFT 1 EXACTLY 3 OBO; BZMOVE c d MIN 0.01 COUNT 2; FLUSHDB
+HIMPORT PREPARE user name id; HIMPORT SET a user Ada 1; MULTI; HIMPORT PREPARE one x; HIMPORT SET b one 2; HIMPORT SET c user Al 3; EXEC; HGETALL c; FLUSHDB
 SET a 1; INCR b; GET a; LPUSH c x; INCR c; APPEND a 2; DEL b; GET b; HSET d f v; PING; GET a; SELECT 1; SET a 3; SELECT 0; HGETALL d
 PFADD {b}h x; EVAL for~i=1,9000~do~redis.call('pfadd','{b}h',i)~end 1 {b}h; EVAL redis.call('pfadd','{b}h','y')~redis.call('pfcount','{b}h')~return~#redis.call('getdel','{b}h') 1 a
 GET a; GET b; LLEN c; TYPE d; GET c; EXISTS a; FLUSHALL

@@ -177,8 +177,7 @@ fn a_value_that_is_not_known_keeps_no_other_from_coming() -> Result<()> {
     std::fs::write(&file, bytes)?;
     let dev = Dev::start(&["--nodes", "1"])?;
     let said = import(file.to_str().context("a path")?, &dev, &[]).map_err(|error| error.to_string());
-    let wanted =
-        "1 keys were left out. The first is \"other\": it has the type BwcHBwcHB, which meridian lacks";
+    let wanted = "1 keys were left out. The first is \"other\": it has the type BwcHBwcHB (encoding 775), which meridian lacks";
     ensure!(said.as_ref().is_err_and(|said| said.contains(wanted)), "{said:?}");
     let mut client = dev.client()?;
     ensure!(client.call(&["MGET", "one", "two"])? == client.call(&["EVAL", "return {'1', '2'}", "0"])?);

@@ -81,6 +81,7 @@ mod shared_connections;
 mod slot_moves;
 mod slow_disk;
 mod stops;
+mod subkey_events;
 mod timed;
 mod tls;
 mod token_logins;

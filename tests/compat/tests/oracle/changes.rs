@@ -213,6 +213,7 @@ impl Pair {
         self.execute(&make(EngineCommand::ExecuteAll, &[b"", &once.repeat(2)]));
         wire::put_under_key(&mut once, 0, b"once", 1000);
         self.execute(&(EngineCommand::ExecuteOnce, once));
+        self.call(&split("HIMPORT SET h3 \u{1}\0\0\0f v"));
         self.call(&split("BLMOVE w1 w2 LEFT LEFT 0"));
         self.call(&split("RPUSH w1 a b"));
     }

@@ -1,6 +1,8 @@
 //! Keyspace events: the engine and a real Redis tell the same of every case, in the same order.
 
-use meridian_command::Protocol;
+use std::path::Path;
+
+use meridian_command::{Group, Protocol};
 use meridian_resp::{Value, decode};
 use meridian_tests_compat::{
     Bare, Client, Redis,
@@ -8,13 +10,13 @@ use meridian_tests_compat::{
     files::each,
 };
 
-use crate::{is_of_redis, redis_knows};
+use crate::{is_of_redis, peers::peers, redis_knows};
 
 const START_MS: u64 = 1_790_000_000_000;
 /// All classes, those for missing and new keys too.
 const ALL: &str = "KEAmn";
 /// Told when Redis gets round to it; and consumers, which are made in more cases since Redis 7.2, and so here.
-const NOT_COMPARED: [&str; 3] = ["expired ", "hexpired ", "xgroup-createconsumer "];
+const NOT_COMPARED: [&str; 4] = ["expired ", "hexpired ", "sexpired ", "xgroup-createconsumer "];
 /// The channels begin like this; it also ends what one call has caused.
 const CHANNELS: &str = "__keyevent@";
 
@@ -54,21 +56,21 @@ impl<T: Target, E: FnMut(&mut T) -> Vec<String>> Target for Noting<T, E> {
 }
 
 /// What a case does to the engine.
-fn of_engine(text: &str) -> Told {
+fn of_engine(text: &str, flags: &str) -> Told {
     let mut engine = Bare::new(Protocol::Resp2, START_MS);
-    engine.set(b"notify-keyspace-events", ALL.as_bytes());
+    engine.set(b"notify-keyspace-events", flags.as_bytes());
     let mut noting = Noting { target: engine, events: Bare::take_events, told: Vec::new() };
     run(text, &mut noting).expect("a well-formed case");
     noting.told
 }
 
 /// What it does to Redis.
-fn of_redis(text: &str, redis: &Redis) -> Told {
+fn of_redis(text: &str, flags: &str, redis: &Redis) -> Told {
     let mut client = redis.connect();
     let mut subscriber = redis.connect();
     client.call(&[b"FLUSHALL"]);
-    client.call(&[&b"CONFIG"[..], b"SET", b"notify-keyspace-events", ALL.as_bytes()]);
-    subscriber.call(&[&b"PSUBSCRIBE"[..], format!("{CHANNELS}*").as_bytes()]);
+    client.call(&[&b"CONFIG"[..], b"SET", b"notify-keyspace-events", flags.as_bytes()]);
+    subscriber.call(&[&b"PSUBSCRIBE"[..], b"__*keyevent@*"]);
     let events = |client: &mut Client| events(client, &mut subscriber);
     let mut noting = Noting { target: client, events, told: Vec::new() };
     run(text, &mut noting).expect("a well-formed case");
@@ -98,11 +100,38 @@ fn redis_emits_the_same_keyspace_events() {
         if !redis_knows(spec) || !since(text).is_none_or(is_of_redis) {
             return;
         }
-        for ((call, ours), (_, theirs)) in of_engine(text).iter().zip(&of_redis(text, &redis)) {
-            if ours != theirs {
-                differences.push(format!("{}: {call}\nwanted: {theirs:?}\ncame:   {ours:?}", path.display()));
-            }
-        }
+        differences.extend(compare(path, text, ALL, &redis));
     });
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+fn compare(path: &Path, text: &str, flags: &str, redis: &Redis) -> Vec<String> {
+    let both = of_engine(text, flags).into_iter().zip(of_redis(text, flags, redis));
+    let differing = both.filter(|((_, ours), (_, theirs))| ours != theirs);
+    differing
+        .map(|((call, ours), (_, theirs))| {
+            format!("{}: {call}\nwanted: {theirs:?}\ncame:   {ours:?}", path.display())
+        })
+        .collect()
+}
+
+/// Cases in which time passes are left out, because Redis tells of an expiry when it gets round to it.
+#[test]
+fn a_later_redis_names_the_same_fields_and_members() {
+    let mut differences = Vec::new();
+    for (redis, peer) in peers().filter(|(_, peer)| !peer.is_valkey) {
+        each(|spec, path, text| {
+            let is_compared = match spec.group {
+                Group::Hash | Group::Set => {
+                    peer.has_written(spec, text) || redis_knows(spec) && since(text).is_none_or(is_of_redis)
+                }
+                Group::List | Group::SortedSet => peer.has_written(spec, text),
+                _ => false,
+            };
+            if is_compared && !text.contains("@wait") {
+                differences.extend(compare(path, text, "ETA", &redis));
+            }
+        });
+    }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }

@@ -32,12 +32,14 @@ const PUSH: &str = "RPUSH KEY x";
 const ZADD: &str = "ZADD KEY 1 x";
 const XADD: &str = "XADD KEY * f v";
 const READ_NEW: &str = "XREADGROUP GROUP g other STREAMS KEY >";
-const COMMANDS: [Commands; 10] = [
+const COMMANDS: [Commands; 12] = [
     ["BLPOP KEY 0", PUSH, "LLEN KEY"],
     ["BRPOP KEY 0", PUSH, "LLEN KEY"],
     ["BLMOVE KEY KEY-to LEFT LEFT 0", PUSH, "LLEN KEY"],
     ["BRPOPLPUSH KEY KEY-to 0", PUSH, "LLEN KEY"],
     ["BLMPOP 0 1 KEY LEFT", PUSH, "LLEN KEY"],
+    ["BLMOVEM KEY KEY-to LEFT LEFT 0 COUNT 2 OBO", PUSH, "LLEN KEY"],
+    ["BZMOVE KEY KEY-to MIN 0", ZADD, "ZCARD KEY"],
     ["BZPOPMIN KEY 0", ZADD, "ZCARD KEY"],
     ["BZPOPMAX KEY 0", ZADD, "ZCARD KEY"],
     ["BZMPOP 0 1 KEY MIN", ZADD, "ZCARD KEY"],

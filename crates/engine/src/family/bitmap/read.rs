@@ -1,9 +1,11 @@
-//! Commands that read bits: GETBIT, BITCOUNT, BITPOS.
+//! Commands that read bits: GETBIT, BITCOUNT, BITPOS, BITRANGEINTARRAY.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_topology::Feature;
 
 use super::{bit_offset, bits, range::Unit};
 use crate::{
+    budget::tally,
     family::{Outcome, integer},
     keyspace::Reader,
 };
@@ -18,6 +20,7 @@ pub(crate) fn getbit(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
 pub(crate) fn bitcount(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (start, end, unit) = match args.as_slice() {
         [_] => (0, -1, Unit::Byte),
+        [_, start] if reader.format().has(Feature::Redis812) => (integer(start)?, -1, Unit::Byte),
         [_, start, end, unit @ ..] if unit.len() <= 1 => {
             let start = integer(start)?;
             let end = integer(end)?;
@@ -67,5 +70,46 @@ pub(crate) fn bitpos(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
         None => -1,
     };
     reply.integer(position);
+    Ok(())
+}
+
+pub(crate) fn bitrangeintarray(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    /// Units of work to find and keep one offset.
+    const OFFSET: usize = 8;
+    let [start, end] = [integer(&args[1])?, integer(&args[2])?];
+    let (mut unit, mut limit, mut value) = (Unit::Byte, usize::MAX, true);
+    let mut options = args.from(3).iter();
+    while let Some(option) = options.next() {
+        if option.eq_ignore_ascii_case(b"LIMIT")
+            && let Some(count) = options.next()
+        {
+            limit = usize::try_from(integer(count)?).map_err(|_| ReplyError::LIMIT_NEGATIVE)?;
+        } else if option.eq_ignore_ascii_case(b"ZEROS") {
+            value = false;
+        } else {
+            unit = Unit::parse(option)?;
+        }
+    }
+    let string = reader.string(&args[0])?.unwrap_or_default();
+    let backwards = start < 0 && end < 0 && start > end;
+    let mut offsets = Vec::new();
+    if let Some((mut first, mut last)) =
+        unit.range(start, end, string.len()).filter(|_| !backwards && limit > 0)
+    {
+        while first <= last
+            && let Some(offset) = bits::find(string, value, first, last)
+        {
+            tally::charge(OFFSET);
+            reader.meter().reserve(2 * size_of::<u64>())?;
+            offsets.push(offset);
+            first = offset + 1;
+            if offsets.len() == limit {
+                // With BYTE, the last byte is completed.
+                last = if unit == Unit::Byte { offset | 7 } else { offset };
+            }
+        }
+    }
+    reply.array(offsets.len());
+    offsets.into_iter().for_each(|offset| reply.unsigned(offset));
     Ok(())
 }

@@ -64,6 +64,16 @@ pub(super) fn change<R>(
     outcome.ok_or(ReplyError::WRONG_TYPE)
 }
 
+/// BITCONVERT, with which a Redis announces a compressed bitmap to its replicas.
+pub(crate) fn bitconvert(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let key = writer.key(&args[0]);
+    if writer.string(key)?.is_none() {
+        writer.put_string(key, b"", StringForm::Raw, None);
+    }
+    reply.ok();
+    Ok(())
+}
+
 pub(crate) fn bitop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let operation = operation(&args[0])?;
     let target = writer.key(&args[1]);

@@ -1,6 +1,7 @@
 //! DUMP, RESTORE and RESTORE-PIECE: serialize a value to an RDB payload and recreate it from one.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_u64};
+use meridian_topology::Feature;
 
 use super::piece::record_piece;
 use crate::{
@@ -124,7 +125,16 @@ fn read(writer: &Writer<'_>, payload: &[u8]) -> Result<rdb::Plain, ReplyError> {
     let plain = rdb::read(payload, writer.format(), meter);
     plain.map(|plain| plain.map_expiries(|at_ms| real_time.to_shard(at_ms))).map_err(|fault| match fault {
         Corrupt::Footer => ReplyError::PAYLOAD_FOOTER,
-        Corrupt::Value => ReplyError::PAYLOAD,
+        Corrupt::Module(_) | Corrupt::PathHash | Corrupt::Type(_) | Corrupt::LongBitmap(_)
+            if writer.format().has(Feature::PayloadsByContent) =>
+        {
+            ReplyError::from_text(format!("{}: {fault}", ReplyError::PAYLOAD.text()))
+        }
+        Corrupt::Value
+        | Corrupt::Module(_)
+        | Corrupt::PathHash
+        | Corrupt::Type(_)
+        | Corrupt::LongBitmap(_) => ReplyError::PAYLOAD,
         Corrupt::TooLarge if meter.is_out_of_work() => meter.exhaust(),
         Corrupt::TooLarge => meter.out_of_memory(),
     })

@@ -5,11 +5,11 @@ use meridian_command::{EngineCommand, number::shortest};
 
 use crate::{
     changes::ShortForm,
-    family::hash::record::record_fields,
+    family::{hash::record::record_fields, set::expire::record_members},
     keyspace::{Key, Writer},
     rdb::{Plain, PlainStream},
     value::{
-        Hash,
+        Hash, Set,
         stream::{Stream, StreamId},
     },
 };
@@ -22,6 +22,9 @@ pub(super) fn record_piece(writer: &mut Writer<'_>, key: Key<'_>, piece: &Plain)
         }),
         Plain::Set(members) => writer.record(key, |form| {
             form.command(EngineCommand::Sadd).args(members.iter().map(Vec::as_slice));
+        }),
+        Plain::ExpiringSet(members) => writer.record_from::<Set>(key, |form, set| {
+            record_members(form, set, members.iter().map(|(member, _)| &member[..]), true);
         }),
         Plain::SortedSet(members) => writer.record(key, |form| {
             form.command(EngineCommand::Zadd);

@@ -85,6 +85,8 @@ pub(crate) fn copy(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn move_key(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let replaces =
+        crate::family::has_further_option(args, 2, meridian_command::EngineCommand::Move, writer.format())?;
     let source = writer.db_index();
     let target = parse_db_index(&args[1], ReplyError::DB_OUT_OF_RANGE)?;
     if source == target {
@@ -92,7 +94,7 @@ pub(crate) fn move_key(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
     }
     let key = writer.key(&args[0]);
     writer.select(target);
-    let taken = writer.exists(key);
+    let taken = writer.exists(key) && !replaces;
     writer.select(source);
     if !taken && writer.exists(key) {
         writer.afford_record(key);

@@ -79,7 +79,7 @@ fn elements(reader: &Reader<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, bool), Rep
             list.walk(0..list.len(), |_, item| elements.push(item.text().to_vec()));
         }
         Some(ValueRef::Set(set)) => {
-            elements.extend(set.members().map(|member| member.to_vec()));
+            elements.extend(set.members(reader.entry_ms()).map(|member| member.to_vec()));
             is_ordered = false;
         }
         Some(ValueRef::SortedSet(set)) => set.visit(0..set.len(), false, |member, _| {

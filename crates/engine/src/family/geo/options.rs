@@ -2,14 +2,20 @@
 //! arguments, GEOSEARCH in options.
 
 use meridian_command::{Args, EngineCommand, ReplyError, number::parse_f64};
+use meridian_topology::{Feature, Format};
 
 use super::{
     grid::Coordinates,
     place,
-    shape::{Extent, Shape},
+    shape::{Extent, Shape, centroid},
     unit,
 };
-use crate::{family::integer, value::SortedSet};
+use crate::{budget::tally, family::integer, value::SortedSet};
+
+const VERTEX_COUNT: ReplyError = ReplyError::new("ERR invalid number of vertices");
+const TOO_FEW_VERTICES: ReplyError = ReplyError::new("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
+/// Units of work to parse a vertex, and to add it to the centroid.
+const VERTEX: usize = 40;
 
 /// The sort order of the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,9 +99,30 @@ impl Area {
         option: &[u8],
         rest: &'r [&'a [u8]],
         set: Option<&SortedSet>,
+        format: Format,
     ) -> Result<&'r [&'a [u8]], ReplyError> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
+        let is_polygon = matches!(self.extent, Some((Extent::Polygon(_), _)));
+        let is_untouched = !self.from_member && self.center.is_none() && self.extent.is_none();
         match rest {
+            [count, rest @ ..]
+                if is(b"BYPOLYGON")
+                    && !rest.is_empty()
+                    && (is_polygon || is_untouched)
+                    && format.has(Feature::Redis812) =>
+            {
+                let count = integer(count).map_err(|_| VERTEX_COUNT)?;
+                let count = usize::try_from(count).ok().filter(|count| (3..=rest.len() / 2).contains(count));
+                let (numbers, rest) = rest.split_at(2 * count.ok_or(TOO_FEW_VERTICES)?);
+                let vertices =
+                    numbers.as_chunks().0.iter().map(|[longitude, latitude]| place(longitude, latitude));
+                let vertices = vertices.collect::<Result<Vec<_>, _>>()?;
+                tally::charge(VERTEX * vertices.len());
+                self.center = Some(centroid(&vertices));
+                self.extent = Some((Extent::Polygon(vertices), 1.0));
+                Ok(rest)
+            }
+            _ if is_polygon => Err(ReplyError::SYNTAX),
             [member, rest @ ..] if is(b"FROMMEMBER") && (self.from_member || self.center.is_none()) => {
                 self.from_member = true;
                 self.center = set.map(|set| center_of(set, member)).transpose()?;
@@ -128,6 +155,7 @@ impl<'a> GeoSearchOptions<'a> {
         args: Args<'a>,
         set: Option<&SortedSet>,
         command: EngineCommand,
+        format: Format,
     ) -> Result<GeoSearchOptions<'a>, ReplyError> {
         use EngineCommand as C;
         let searches = matches!(command, C::Geosearch | C::Geosearchstore);
@@ -166,7 +194,7 @@ impl<'a> GeoSearchOptions<'a> {
             } else if command == C::Geosearchstore && is(b"STOREDIST") {
                 options.store_distance = true;
             } else if searches {
-                rest = area.read(option, rest, set)?;
+                rest = area.read(option, rest, set, format)?;
             } else {
                 return Err(ReplyError::SYNTAX);
             }

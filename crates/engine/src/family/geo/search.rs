@@ -40,7 +40,7 @@ fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result
             break;
         }
         set.visit(start..end, false, |member, score| {
-            paid = meter.spend(MEASURE + member.len() / 16);
+            paid = meter.spend(MEASURE + member.len() / 16 + shape.vertex_count());
             if let Some(metres) = shape.distance(Coordinates::of_score(score)) {
                 found.push(GeoMatch { member: member.to_vec(), score, metres });
             }
@@ -70,7 +70,7 @@ fn search(
 }
 
 fn answer(found: &[GeoMatch], options: &GeoSearchOptions<'_>, reply: &mut ReplyWriter<'_>) {
-    let unit = options.shape.map_or(1.0, |shape| shape.unit);
+    let unit = options.shape.as_ref().map_or(1.0, |shape| shape.unit);
     let with = [options.with_distance, options.with_hash, options.with_place];
     let extras = with.into_iter().filter(|with| *with).count();
     reply.array(found.len());
@@ -93,7 +93,7 @@ fn answer(found: &[GeoMatch], options: &GeoSearchOptions<'_>, reply: &mut ReplyW
 
 fn read(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, command: EngineCommand) -> Outcome {
     let set = reader.collection::<SortedSet>(&args[0])?;
-    let options = GeoSearchOptions::read(args.from(1), set.as_deref(), command)?;
+    let options = GeoSearchOptions::read(args.from(1), set.as_deref(), command, reader.format())?;
     answer(&search(reader.meter(), set.as_deref(), &options)?, &options, reply);
     Ok(())
 }
@@ -109,7 +109,7 @@ fn write(
 ) -> Outcome {
     let (options, found) = writer.reading(|reader| {
         let set = reader.collection::<SortedSet>(&args[0])?;
-        let options = GeoSearchOptions::read(args.from(1), set.as_deref(), command)?;
+        let options = GeoSearchOptions::read(args.from(1), set.as_deref(), command, reader.format())?;
         let found = search(reader.meter(), set.as_deref(), &options)?;
         Ok::<_, ReplyError>((options, found))
     })?;
@@ -117,7 +117,7 @@ fn write(
         answer(&found, &options, reply);
         return Ok(());
     };
-    let unit = options.shape.map_or(1.0, |shape| shape.unit);
+    let unit = options.shape.as_ref().map_or(1.0, |shape| shape.unit);
     writer.meter().expect(found.len() * RANKED)?;
     let mut result = SortedSet::default();
     for place in found {

@@ -2,15 +2,13 @@
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{
-    afford_rewrite, exists, expected_fields,
-    expire::{Measure, fields, tell_deleted},
-    options::in_order,
-    record::record_fields,
-};
+use super::{exists, expected_fields, expire::afford_rewrite, record::record_fields};
 use crate::{
     effect::EventClass,
-    family::Outcome,
+    family::{
+        Outcome,
+        expiring::{Expirable, Measure, in_order, names, tell_removed},
+    },
     keyspace::{Key, Writer},
     real_time::ShardTime,
     value::{Amount, FieldExpiry, Hash},
@@ -20,7 +18,7 @@ pub(crate) fn hgetdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let key = writer.key(&args[0]);
     let now_ms = writer.expired_ms();
     exists(writer, key)?;
-    let names = fields(args.from(1), ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
+    let names = names(args.from(1), Hash::TERMS, ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
     // Each missing field takes a null.
     writer.check_room(key, reply.room().saturating_sub(5 * names.len()), |hash: &Hash| {
         let mut removed = Amount::default();
@@ -43,7 +41,11 @@ pub(crate) fn hgetdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     writer.record_from(key, |form, hash| record_fields(form, hash, names.iter(), false));
     let values = values.unwrap_or_else(|| vec![None; names.len()]);
     if values.iter().any(Option::is_some) {
-        tell_deleted(writer, key)?;
+        tell_removed::<Hash>(
+            writer,
+            key,
+            names.iter().zip(&values).filter_map(|(name, value)| value.as_ref().map(|_| name)),
+        )?;
     }
     write_values(&values, reply);
     Ok(())
@@ -56,22 +58,15 @@ fn write_values(values: &[Option<Vec<u8>>], reply: &mut ReplyWriter<'_>) {
     }
 }
 
-/// Returns the unit and base of the time after EX, PX, EXAT or PXAT, or `None` for any other option.
-fn measure(option: &[u8]) -> Option<Measure> {
-    let named = [(&b"EX"[..], 1000, true), (b"PX", 1, true), (b"EXAT", 1000, false), (b"PXAT", 1, false)];
-    let found = named.into_iter().find(|(name, _, _)| name.eq_ignore_ascii_case(option));
-    found.map(|(_, unit_ms, relative)| Measure { unit_ms, relative })
-}
-
 pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let key = writer.key(&args[0]);
     let now_ms = writer.expired_ms();
     exists(writer, key)?;
-    let ordered = in_order(args.from(1), EngineCommand::Hgetex, reply)?;
+    let ordered = in_order(args.from(1), EngineCommand::Hgetex, Hash::TERMS, reply)?;
     let args = Args::new(&ordered);
     let (expiry, rest) = match args.as_slice() {
         [option, ..] if option.eq_ignore_ascii_case(b"PERSIST") => (Some(None), args.from(1)),
-        [option, time, ..] if let Some(measure) = measure(option) => {
+        [option, time, ..] if let Some(measure) = Measure::of(option) => {
             (Some(Some(measure.at_ms(time, writer.time(), EngineCommand::Hgetex)?)), args.from(2))
         }
         _ => (None, args),
@@ -79,18 +74,19 @@ pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     if rest.len() < 2 {
         return Err(ReplyError::wrong_arity(EngineCommand::Hgetex.spec()));
     }
-    let names = fields(rest, ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
+    let names = names(rest, Hash::TERMS, ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
     if afford_rewrite(writer, key, names) >= reply.room() {
         return Err(ReplyError::REPLY_TOO_LONG);
     }
+    let mut changed = Vec::new();
     let answered = writer.change_if(key, |hash: &mut Hash, settings| {
         let mut event = None;
-        let mut get = |name: &[u8]| {
+        let mut get = |name| {
             let field = hash.get(name, now_ms)?;
             let value = field.value.to_vec();
             let old = field.expiry;
             match expiry {
-                None => {}
+                None => return Some(value),
                 Some(Some(at_ms)) if at_ms <= now_ms => {
                     hash.remove(name);
                     event = Some("hdel");
@@ -103,8 +99,9 @@ pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
                     hash.set_expiry(name, None, settings);
                     event = Some("hpersist");
                 }
-                Some(None) => {}
+                Some(None) => return Some(value),
             }
+            changed.push(name);
             Some(value)
         };
         let values: Vec<Option<Vec<u8>>> = names.iter().map(&mut get).collect();
@@ -113,8 +110,8 @@ pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     writer.record_from(key, |form, hash| record_fields(form, hash, names.iter(), false));
     let (values, event) = answered.unwrap_or_else(|| (vec![None; names.len()], None));
     match event {
-        Some("hdel") => tell_deleted(writer, key)?,
-        Some(event) => writer.event(EventClass::Hash, event, key),
+        Some("hdel") => tell_removed::<Hash>(writer, key, changed.into_iter())?,
+        Some(event) => writer.event_of(EventClass::Hash, event, key, changed),
         None => {}
     }
     write_values(&values, reply);
@@ -139,7 +136,7 @@ impl<'a> SetOptions<'a> {
         loop {
             let [option, after @ ..] = rest else { return Err(ReplyError::FIELDS_MISSING) };
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
-            if expiry.is_some() && (is(b"KEEPTTL") || measure(option).is_some()) {
+            if expiry.is_some() && (is(b"KEEPTTL") || Measure::of(option).is_some()) {
                 return Err(ReplyError::HSETEX_EXPIRIES);
             }
             rest = match after {
@@ -153,7 +150,7 @@ impl<'a> SetOptions<'a> {
                     expiry = Some(FieldExpiry::Keep);
                     after
                 }
-                [time, after @ ..] if let Some(measure) = measure(option) => {
+                [time, after @ ..] if let Some(measure) = Measure::of(option) => {
                     expiry = Some(FieldExpiry::At(measure.at_ms(time, now, EngineCommand::Hsetex)?));
                     after
                 }
@@ -186,7 +183,7 @@ impl<'a> SetOptions<'a> {
 pub(crate) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let key = writer.key(&args[0]);
     let now_ms = writer.expired_ms();
-    let ordered = in_order(args.from(1), EngineCommand::Hsetex, reply)?;
+    let ordered = in_order(args.from(1), EngineCommand::Hsetex, Hash::TERMS, reply)?;
     let options = SetOptions::read(Args::new(&ordered), writer.time())?;
     if !conditions_hold(writer, key, &options)? {
         reply.integer(0);
@@ -202,19 +199,19 @@ pub(crate) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
             hash.set(name, value, set_as, settings);
         }
     })?;
-    writer.event(EventClass::Hash, "hset", key);
+    let names = pairs.iter().map(|[name, _]| *name);
+    writer.event_of(EventClass::Hash, "hset", key, names.clone());
     if deletes {
         writer.change(key, |hash: &mut Hash, _| {
             for [name, _] in pairs {
                 hash.remove(name);
             }
         })?;
-        tell_deleted(writer, key)?;
+        tell_removed::<Hash>(writer, key, names.clone())?;
     } else if matches!(expiry, FieldExpiry::At(_)) {
-        writer.event(EventClass::Hash, "hexpire", key);
+        writer.event_of(EventClass::Hash, "hexpire", key, names.clone());
     }
-    writer
-        .record_from(key, |form, hash| record_fields(form, hash, pairs.iter().map(|[name, _]| *name), true));
+    writer.record_from(key, |form, hash| record_fields(form, hash, names, true));
     reply.integer(1);
     Ok(())
 }

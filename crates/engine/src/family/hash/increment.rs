@@ -69,6 +69,6 @@ fn set(
         hash.set(name, value, FieldExpiry::Keep, settings)
     })?;
     writer.record(key, |form| record_field(form, name, value, kept_expiry));
-    writer.event(EventClass::Hash, event, key);
+    writer.event_of(EventClass::Hash, event, key, [name]);
     Ok(())
 }

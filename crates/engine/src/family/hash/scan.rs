@@ -17,7 +17,7 @@ pub(crate) fn hscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
         begin_reply(reply, 0, 0);
         return Ok(());
     };
-    let options = ScanOptions::read(args.from(2), true)?;
+    let options = ScanOptions::read(args.from(2), Some(b"NOVALUES"))?;
     let (mut fields, next) = hash.scan(cursor, options.count, reader.entry_ms());
     options.retain(reader.meter(), &mut fields, |field| &field.name)?;
     begin_reply(reply, next, fields.len() * if options.no_values { 1 } else { 2 });

@@ -73,15 +73,7 @@ pub(super) fn pop_many(
     count: usize,
 ) -> Result<bool, ReplyError> {
     writer.afford(key, |list: &List| list.price_of(count));
-    writer.check_room(key, reply.room(), |list: &List| {
-        let count = count.min(list.len());
-        let first = if end == End::Front { 0 } else { list.len() - count };
-        let mut removed = Amount::default();
-        list.walk(first..first + count, |_, item| {
-            removed.add(if let Item::Text(text) = item { text.len() } else { 0 })
-        });
-        removed
-    })?;
+    writer.check_room(key, reply.room(), |list: &List| amount_at(list, end, count))?;
     let popped = writer.change(key, |list: &mut List, settings| {
         reply.array(count.min(list.len()));
         list.pop(end, count, |text| reply.bulk(text));
@@ -92,6 +84,17 @@ pub(super) fn pop_many(
         tell_popped(writer, key, end);
     }
     Ok(popped.is_some())
+}
+
+/// The amount of up to `count` elements at one end.
+pub(super) fn amount_at(list: &List, end: End, count: usize) -> Amount {
+    let count = count.min(list.len());
+    let first = if end == End::Front { 0 } else { list.len() - count };
+    let mut amount = Amount::default();
+    list.walk(first..first + count, |_, item| {
+        amount.add(if let Item::Text(text) = item { text.len() } else { 0 })
+    });
+    amount
 }
 
 /// The arguments of LMPOP and BLMPOP: `numkeys key... LEFT|RIGHT [COUNT count]`.

@@ -309,7 +309,8 @@ impl<'k> ShardHost<'_, 'k> {
         }
         if let ExecutionTarget::Log(writer) = &self.place
             && !writer.is_following()
-            && let Some(error) = crate::fence::write_refusal(writer.fence(), command, args.as_slice())
+            && let Some(error) =
+                crate::fence::write_refusal(writer.fence(), writer.format(), command, args.as_slice())
         {
             return Err(error);
         }

@@ -89,7 +89,7 @@ fn held_bytes(reader: &Reader<'_>, spec: &CommandSpec, words: &[&[u8]]) -> usize
     let held = |record: &Record| match record.value() {
         ValueRef::Str { bytes, .. } => bytes.len(),
         ValueRef::Hash(hash) => hash.len(0) * ELEMENT,
-        ValueRef::Set(set) => set.len() * ELEMENT,
+        ValueRef::Set(set) => set.len(0) * ELEMENT,
         ValueRef::List(list) => list.len() * ELEMENT,
         ValueRef::SortedSet(set) => set.len() * ELEMENT,
         ValueRef::Stream(stream) => stream.len() * ELEMENT,

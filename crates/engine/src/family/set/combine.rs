@@ -1,4 +1,5 @@
-//! Commands that combine several sets: SINTER, SINTERSTORE, SINTERCARD, SUNION, SUNIONSTORE, SDIFF, SDIFFSTORE.
+//! Commands that combine several sets: SINTER, SINTERSTORE, SINTERCARD, SUNION, SUNIONSTORE, SUNIONCARD, SDIFF,
+//! SDIFFSTORE, SDIFFCARD.
 //!
 //! All keys are looked up first, so a key of the wrong type is an error regardless of the contents of the others.
 
@@ -10,7 +11,6 @@ use crate::{
     effect::EventClass,
     family::{Outcome, integer},
     keyspace::{Reader, Writer},
-    settings::EngineSettings,
     value::{Collection, Set},
 };
 
@@ -42,15 +42,15 @@ fn answer(
 ) -> Outcome {
     let sets = sets(reader, args)?;
     if operation == SetOperation::Union {
-        let union = union(&sets, reader.settings());
-        reply.set(union.len());
-        for member in union.members() {
+        let union = union(reader, &sets, 0);
+        reply.set(union.len(0));
+        for member in union.members(0) {
             reply.bulk(&member);
         }
         return Ok(());
     }
     let mut members = Vec::new();
-    walk(&sets, operation, |member| {
+    walk(reader, &sets, operation, |member| {
         members.push(member.to_vec());
         true
     });
@@ -84,17 +84,17 @@ fn store(
     let result = writer.reading(|reader| {
         let sets = sets(reader, args.from(1))?;
         Ok::<_, ReplyError>(if operation == SetOperation::Union {
-            union(&sets, reader.settings())
+            union(reader, &sets, 0)
         } else {
             let mut result = Set::default();
-            walk(&sets, operation, |member| {
+            walk(reader, &sets, operation, |member| {
                 result.add(member, reader.settings());
                 true
             });
             result
         })
     })?;
-    let length = result.len();
+    let length = result.len(0);
     writer.meter().grow(result.amount().stored_bytes())?;
     let existed = writer.exists(target);
     let replaced = writer.replaced(target);
@@ -110,6 +110,23 @@ fn store(
 }
 
 pub(crate) fn sintercard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    cardinality(reader, args, reply, SetOperation::Intersection)
+}
+
+pub(crate) fn sunioncard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    cardinality(reader, args, reply, SetOperation::Union)
+}
+
+pub(crate) fn sdiffcard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    cardinality(reader, args, reply, SetOperation::Difference)
+}
+
+fn cardinality(
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+    operation: SetOperation,
+) -> Outcome {
     let count = integer(&args[0]).ok().filter(|count| *count > 0).ok_or(ReplyError::NUMKEYS_NOT_POSITIVE)?;
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     if count > args.len() - 1 {
@@ -119,6 +136,10 @@ pub(crate) fn sintercard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
     let mut limit = 0;
     let mut options = args.from(1 + count).as_slice();
     while let [option, rest @ ..] = options {
+        if operation == SetOperation::Union && option.eq_ignore_ascii_case(b"APPROX") {
+            options = rest;
+            continue;
+        }
         let [value, rest @ ..] = rest else { return Err(ReplyError::SYNTAX) };
         if !option.eq_ignore_ascii_case(b"LIMIT") {
             return Err(ReplyError::SYNTAX);
@@ -129,10 +150,14 @@ pub(crate) fn sintercard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
     }
     let sets = sets(reader, keys)?;
     let mut found = 0;
-    walk(&sets, SetOperation::Intersection, |_| {
-        found += 1;
-        found != limit
-    });
+    if operation == SetOperation::Union {
+        found = union(reader, &sets, limit).len(0);
+    } else {
+        walk(reader, &sets, operation, |_| {
+            found += 1;
+            found != limit
+        });
+    }
     reply.integer(found as i64);
     Ok(())
 }
@@ -144,32 +169,41 @@ fn sets<'a>(reader: &Reader<'a>, keys: Args<'_>) -> Result<Sets<'a>, ReplyError>
     keys.iter().map(|key| reader.collection::<Set>(key)).collect()
 }
 
-fn union(sets: &[Option<Cow<'_, Set>>], settings: &EngineSettings) -> Set {
+/// The union, or only its first `limit` members unless that is 0.
+fn union(reader: &Reader<'_>, sets: &[Option<Cow<'_, Set>>], limit: usize) -> Set {
     let mut union = Set::default();
-    for set in sets.iter().flatten() {
-        for member in set.members() {
-            union.add(&member, settings);
+    let mut count = 0;
+    for member in sets.iter().flatten().flat_map(|set| set.members(reader.entry_ms())) {
+        count += usize::from(union.add(&member, reader.settings()));
+        if count == limit {
+            break;
         }
     }
     union
 }
 
 /// Calls `take` for each member of an intersection or difference, until it returns false.
-fn walk(sets: &[Option<Cow<'_, Set>>], operation: SetOperation, mut take: impl FnMut(&[u8]) -> bool) {
+fn walk(
+    reader: &Reader<'_>,
+    sets: &[Option<Cow<'_, Set>>],
+    operation: SetOperation,
+    mut take: impl FnMut(&[u8]) -> bool,
+) {
+    let at_ms = reader.entry_ms();
     let (walked, others): (&Set, Vec<&Set>) = if operation == SetOperation::Difference {
         let [Some(first), others @ ..] = sets else { return };
         (first, others.iter().flatten().map(|set| &**set).collect())
     } else {
         let Some(mut all) = sets.iter().map(Option::as_deref).collect::<Option<Vec<&Set>>>() else { return };
-        all.sort_by_key(|set| set.len());
+        all.sort_by_key(|set| set.len(0));
         let Some((smallest, others)) = all.split_first() else { return };
         (smallest, others.to_vec())
     };
-    for member in walked.members() {
+    for member in walked.members(at_ms) {
         let stays = if operation == SetOperation::Difference {
-            !others.iter().any(|set| set.contains(&member))
+            !others.iter().any(|set| set.contains(&member, at_ms))
         } else {
-            others.iter().all(|set| set.contains(&member))
+            others.iter().all(|set| set.contains(&member, at_ms))
         };
         if stays && !take(&member) {
             return;

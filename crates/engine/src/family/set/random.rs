@@ -16,7 +16,7 @@ pub(crate) fn srandmember(reader: &Reader<'_>, args: Args<'_>, reply: &mut Reply
     let wanted = match args.as_slice() {
         [_] => {
             let set = reader.collection::<Set>(&args[0])?;
-            let member = set.as_deref().and_then(|set| set.random(reader.random()));
+            let member = set.as_deref().and_then(|set| set.random(reader.random(), reader.entry_ms()));
             reply.bulk_or_null(member.as_deref());
             return Ok(());
         }
@@ -30,9 +30,9 @@ pub(crate) fn srandmember(reader: &Reader<'_>, args: Args<'_>, reply: &mut Reply
     let sample = sample(
         reader,
         wanted,
-        set.len(),
-        || set.members(),
-        || set.random(reader.random()),
+        set.len(reader.entry_ms()),
+        || set.members(reader.entry_ms()),
+        || set.random(reader.random(), reader.entry_ms()),
         |member| member.to_vec(),
     )?;
     reply.array(sample.len());
@@ -55,10 +55,12 @@ pub(crate) fn spop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     let random = writer.random();
     let room = if writer.meter().is_metering() && wanted.is_some() { reply.room() } else { usize::MAX };
     let popped = writer.change_if(key, |set: &mut Set, settings| {
-        let count = wanted.unwrap_or(1).min(set.len());
+        let count = wanted.unwrap_or(1).min(set.len(0));
+        let mut expiries = Vec::new();
         let popped: Vec<Vec<u8>> = (0..count)
             .map_while(|_| {
-                let member = set.random(random)?.to_vec();
+                let member = set.random(random, 0)?.to_vec();
+                expiries.extend(set.expiring().map(|_| set.expiry_of(&member, 0).flatten()));
                 set.remove(&member);
                 Some(member)
             })
@@ -67,6 +69,7 @@ pub(crate) fn spop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         let removed = Amount { elements: popped.len(), bytes: popped.iter().map(Vec::len).sum() };
         if removed.reply_bytes_at_most() >= room {
             popped.iter().for_each(|member| _ = set.add(member, settings));
+            popped.iter().zip(expiries).for_each(|(member, expiry)| set.set_expiry(member, expiry, settings));
             return (Err(ReplyError::REPLY_TOO_LONG), false);
         }
         let any = !popped.is_empty();

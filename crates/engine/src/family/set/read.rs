@@ -1,12 +1,18 @@
 //! Commands that read one set: SISMEMBER, SMISMEMBER, SCARD, SMEMBERS.
 
-use meridian_command::{Args, ReplyWriter};
+use meridian_command::{Args, EngineCommand, ReplyWriter};
 
-use crate::{family::Outcome, keyspace::Reader, value::Set};
+use crate::{
+    family::{Outcome, has_further_option},
+    keyspace::Reader,
+    value::Set,
+};
 
 pub(crate) fn sismember(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let tells_absence = has_further_option(args, 2, EngineCommand::Sismember, reader.format())?;
     let set = reader.collection::<Set>(&args[0])?;
-    reply.integer(set.as_deref().is_some_and(|set| set.contains(&args[1])).into());
+    let absent = if tells_absence { -1 } else { 0 };
+    reply.integer(set.map_or(absent, |set| set.contains(&args[1], reader.entry_ms()).into()));
     Ok(())
 }
 
@@ -14,13 +20,13 @@ pub(crate) fn smismember(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
     let set = reader.collection::<Set>(&args[0])?;
     reply.array(args.len() - 1);
     for member in args.from(1).iter() {
-        reply.integer(set.as_deref().is_some_and(|set| set.contains(member)).into());
+        reply.integer(set.as_deref().is_some_and(|set| set.contains(member, reader.entry_ms())).into());
     }
     Ok(())
 }
 
 pub(crate) fn scard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    reply.integer(reader.collection::<Set>(&args[0])?.map_or(0, |set| set.len()) as i64);
+    reply.integer(reader.collection::<Set>(&args[0])?.map_or(0, |set| set.len(reader.entry_ms())) as i64);
     Ok(())
 }
 
@@ -29,8 +35,8 @@ pub(crate) fn smembers(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
         reply.set(0);
         return Ok(());
     };
-    reply.set(set.len());
-    for member in set.members() {
+    reply.set(set.len(reader.entry_ms()));
+    for member in set.members(reader.entry_ms()) {
         reply.bulk(&member);
     }
     Ok(())

@@ -17,8 +17,8 @@ pub(crate) fn sscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
         begin_reply(reply, 0, 0);
         return Ok(());
     };
-    let options = ScanOptions::read(args.from(2), false)?;
-    let (mut members, next) = set.scan(cursor, options.count);
+    let options = ScanOptions::read(args.from(2), None)?;
+    let (mut members, next) = set.scan(cursor, options.count, reader.entry_ms());
     options.retain(reader.meter(), &mut members, |member| member)?;
     begin_reply(reply, next, members.len());
     for member in members {

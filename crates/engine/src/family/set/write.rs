@@ -2,6 +2,7 @@
 
 use meridian_command::{Args, EngineCommand, ReplyWriter};
 
+use super::expire::record_members;
 use crate::{effect::EventClass, family::Outcome, keyspace::Writer, value::Set};
 
 pub(crate) fn sadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -44,12 +45,16 @@ pub(crate) fn smove(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         reply.integer(0);
         return Ok(());
     };
-    let found = source.contains(member);
-    writer.collection::<Set>(to)?;
-    if !found || from.bytes == to.bytes {
-        reply.integer(i64::from(found));
+    let found = source.expiry_of(member, 0);
+    let target = writer.collection::<Set>(to)?;
+    let Some(expiry) = found.filter(|_| from.bytes != to.bytes) else {
+        reply.integer(i64::from(found.is_some()));
         return Ok(());
-    }
+    };
+    // The member keeps the expiry that it had in the source, or its lack of one.
+    let had_expiry =
+        target.is_some_and(|set| set.expiring().is_some() && set.expiry_of(member, 0).flatten().is_some());
+    let changes_expiry = expiry.is_some() || had_expiry;
     writer.change(from, |set: &mut Set, _| set.remove(member))?;
     writer.record(from, |form| _ = form.command(EngineCommand::Srem).arg(member));
     writer.event(EventClass::Set, "srem", from);
@@ -58,11 +63,21 @@ pub(crate) fn smove(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     }
     let added = writer.change_or_make_if(to, |set: &mut Set, settings| {
         let added = set.add(member, settings);
-        (added, added)
+        if changes_expiry {
+            set.set_expiry(member, expiry, settings);
+        }
+        (added, added || changes_expiry)
     })?;
-    if added {
+    if changes_expiry {
+        writer.record_from(to, |form, set| record_members(form, set, [member].into_iter(), true));
+    } else if added {
         writer.record(to, |form| _ = form.command(EngineCommand::Sadd).arg(member));
+    }
+    if added {
         writer.event(EventClass::Set, "sadd", to);
+    }
+    if changes_expiry {
+        writer.event(EventClass::Set, if expiry.is_some() { "sexpire" } else { "spersist" }, to);
     }
     reply.integer(1);
     Ok(())

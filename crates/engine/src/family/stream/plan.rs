@@ -9,7 +9,7 @@ use meridian_command::{ReplyError, ReplyWriter};
 
 use super::{
     idle,
-    read::{From, XreadOptions},
+    read::{Delivery, From, XreadOptions},
 };
 use crate::{
     budget::tally,
@@ -71,7 +71,7 @@ impl Plan {
 }
 
 /// The stream at a key with one of its groups.
-fn find<'w>(
+pub(super) fn find<'w>(
     writer: &'w mut Writer<'_>,
     key: Key<'_>,
     group: &[u8],
@@ -86,7 +86,7 @@ fn find<'w>(
 pub(super) fn admit_read(
     writer: &mut Writer<'_>,
     options: &XreadOptions<'_>,
-    wanted: &[(&[u8], From)],
+    wanted: &[Delivery<'_>],
     reply: &ReplyWriter<'_>,
 ) -> Result<bool, ReplyError> {
     let (Some(mut plan), Some((group_name, consumer))) = (Plan::begin(), options.group) else {
@@ -95,10 +95,10 @@ pub(super) fn admit_read(
     let mut creates_consumer = false;
     // The last id that the plan has delivered from each stream, because a key may be repeated.
     let mut positions: BTreeMap<&[u8], StreamId> = BTreeMap::new();
-    for (name, from) in wanted {
+    for (name, from, count) in wanted {
         let key = writer.key(name);
         let claim_ms = options.claim_ms.filter(|_| matches!(from, From::New));
-        let claimed = claim_ms.map(|min_ms| idle::peek(writer, key, group_name, min_ms, options.count));
+        let claimed = claim_ms.map(|min_ms| idle::peek(writer, key, group_name, min_ms, *count));
         let claimed = claimed.transpose()?.unwrap_or_default();
         let Some((stream, group)) = find(writer, key, group_name)? else { continue };
         let is_repeated = positions.contains_key(name);
@@ -117,13 +117,13 @@ pub(super) fn admit_read(
             after(group.last_id, *position).for_each(|entry| plan.add(Some(entry)));
         } else if let (From::Behind(id), Some(consumer)) = (from, group.find(consumer)) {
             let ids = group.consumer(consumer).pending_from(id.next().unwrap_or(*id));
-            ids.take(options.count).for_each(|id| plan.add(stream.get(id)));
+            ids.take(*count).for_each(|id| plan.add(stream.get(id)));
         } else {
             claimed.into_iter().for_each(|id| plan.add(stream.get(id)));
         }
         // The command looks at the last entry too.
         if matches!(from, From::New) && stream.last_id() > *position && stream.last_entry().is_some() {
-            for entry in after(*position, StreamId::MAX).take(options.count) {
+            for entry in after(*position, StreamId::MAX).take(*count) {
                 *position = entry.id;
                 plan.added_bytes += if options.no_ack { 0 } else { ConsumerGroup::PENDING_BYTES };
                 plan.add(Some(entry));

@@ -1,23 +1,27 @@
 //! Commands that read from several streams and may block: XREAD and XREADGROUP.
 
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, number::parse_i64};
+use meridian_topology::{Feature, Format};
 
 use super::{
     change_beside, change_group, consumer, idle, plan,
+    quota::Quota,
     record::{ChangedIds, record_deliveries},
     reply_entries, reply_entry, reply_id, syntax,
 };
 use crate::{
-    family::{Outcome, transactions::timeout::timeout_milliseconds},
+    family::{Outcome, integer, transactions::timeout::timeout_milliseconds},
     key_watch::{Awaits, Block, Empty},
     keyspace::{Reader, Writer},
     value::stream::{ConsumerId, Stream, StreamId},
 };
 
 /// The options, keys and ids of XREAD or XREADGROUP.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct XreadOptions<'a> {
-    pub(super) count: usize,
+    /// The most entries of each stream.
+    count: usize,
+    quota: Quota,
     /// BLOCK: how long to wait if there are no entries, in milliseconds; 0 means no timeout.
     block_ms: Option<u64>,
     pub(super) group: Option<(&'a [u8], &'a [u8])>,
@@ -40,9 +44,15 @@ pub(super) enum From {
 }
 
 impl<'a> XreadOptions<'a> {
-    fn read(args: Args<'a>, command: EngineCommand, now_ms: u64) -> Result<XreadOptions<'a>, ReplyError> {
+    fn read(
+        args: Args<'a>,
+        command: EngineCommand,
+        now_ms: u64,
+        format: Format,
+    ) -> Result<XreadOptions<'a>, ReplyError> {
         let grouped = command == EngineCommand::Xreadgroup;
         let mut count = 0;
+        let mut quota = Quota::UNLIMITED;
         let mut block_ms = None;
         let mut group = None;
         let mut no_ack = false;
@@ -58,6 +68,9 @@ impl<'a> XreadOptions<'a> {
                 at += 1;
             } else if is(b"COUNT") && more > 0 {
                 count = syntax::count(&args[at])?;
+                at += 1;
+            } else if (is(b"MAXCOUNT") || is(b"MAXSIZE")) && more > 0 && format.has(Feature::Redis812) {
+                quota = limited(quota, is(b"MAXCOUNT"), &args[at])?;
                 at += 1;
             } else if is(b"STREAMS") && more > 0 {
                 break;
@@ -83,18 +96,86 @@ impl<'a> XreadOptions<'a> {
                 return Err(ReplyError::SYNTAX);
             }
         }
-        let streams = args.from(at).as_slice();
+        let options = XreadOptions { count, quota, block_ms, group, no_ack, claim_ms, keys: &[], ids: &[] };
+        options.with_streams(args.from(at).as_slice(), command)
+    }
+
+    /// Completes and checks the options. `streams` follow STREAMS.
+    fn with_streams(
+        self,
+        streams: &'a [&'a [u8]],
+        command: EngineCommand,
+    ) -> Result<XreadOptions<'a>, ReplyError> {
+        let grouped = command == EngineCommand::Xreadgroup;
         if !streams.len().is_multiple_of(2) {
             let special = if grouped { " or '>'" } else { ", '+', or '$'" };
             return Err(ReplyError::unbalanced_streams(command.spec(), special));
         }
-        if grouped && group.is_none() {
+        if grouped && self.group.is_none() {
             return Err(ReplyError::XREADGROUP_NO_GROUP);
         }
+        if self.quota.entries < self.count {
+            return Err(ReplyError::new("ERR MAXCOUNT must be greater than or equal to COUNT"));
+        }
         let (keys, ids) = streams.split_at(streams.len() / 2);
-        let count = if count == 0 { usize::MAX } else { count };
-        Ok(XreadOptions { count, block_ms, group, no_ack, claim_ms, keys, ids })
+        let count = if self.count == 0 { usize::MAX } else { self.count };
+        Ok(XreadOptions { count, keys, ids, ..self })
     }
+}
+
+/// Sets the limit of MAXCOUNT or of MAXSIZE.
+fn limited(quota: Quota, is_count: bool, limit: &[u8]) -> Result<Quota, ReplyError> {
+    let limit = usize::try_from(integer(limit)?).ok().filter(|limit| *limit > 0);
+    Ok(match is_count {
+        true => Quota {
+            entries: limit.ok_or(ReplyError::new("ERR MAXCOUNT must be a positive integer"))?,
+            ..quota
+        },
+        false => {
+            Quota { bytes: limit.ok_or(ReplyError::new("ERR MAXSIZE must be a positive integer"))?, ..quota }
+        }
+    })
+}
+
+/// A key of XREADGROUP, with its position and the most entries to deliver.
+pub(super) type Delivery<'k> = (&'k [u8], From, usize);
+
+/// The keys that the limits of XREADGROUP reach.
+fn within_quota<'k>(
+    writer: &mut Writer<'_>,
+    options: &XreadOptions<'_>,
+    group: &[u8],
+    consumer: &[u8],
+    wanted: Vec<(&'k [u8], From)>,
+) -> Result<Vec<Delivery<'k>>, ReplyError> {
+    if options.quota == Quota::UNLIMITED {
+        return Ok(wanted.into_iter().map(|(key, from)| (key, from, options.count)).collect());
+    }
+    let mut quota = options.quota;
+    let mut counted: Vec<Delivery<'_>> = Vec::new();
+    for (name, from) in wanted {
+        if quota.is_spent() {
+            break;
+        }
+        let key = writer.key(name);
+        let most = options.count.min(quota.entries);
+        let claim_ms = options.claim_ms.filter(|_| matches!(from, From::New));
+        let claimed = claim_ms.map(|min_ms| idle::peek(writer, key, group, min_ms, most)).transpose()?;
+        let Some((stream, group)) = plan::find(writer, key, group)? else { continue };
+        let count = if let From::Behind(id) = from {
+            let own = group.find(consumer).map(|consumer| group.consumer(consumer));
+            let ids = own.into_iter().flat_map(|own| own.pending_from(id.next().unwrap_or(id)));
+            quota.take(ids.map(|id| stream.get(id)).take(most))
+        } else {
+            let new = group.last_id.next().into_iter().flat_map(|first| stream.range(first, StreamId::MAX));
+            quota.take(claimed.into_iter().flatten().map(|id| stream.get(id)).chain(new.map(Some)).take(most))
+        };
+        // A key that is named twice may have nothing left for its second turn.
+        if count > 0 || !counted.iter().any(|(earlier, ..)| *earlier == name) {
+            counted.push((name, from, count));
+        }
+    }
+    Ok(counted)
 }
 
 /// Starts the reply for one stream with its key. The entries must follow.
@@ -116,7 +197,7 @@ fn answer(count: usize, body: &[u8], reply: &mut ReplyWriter<'_>) {
 }
 
 pub(crate) fn xread(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = XreadOptions::read(args, EngineCommand::Xread, reader.now_ms())?;
+    let options = XreadOptions::read(args, EngineCommand::Xread, reader.now_ms(), reader.format())?;
     let (served, body) = read_all(reader, &options, reply)?;
     answer(served, &body, reply);
     Ok(())
@@ -128,7 +209,7 @@ pub(crate) fn xread_blocking(
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    let options = XreadOptions::read(args, EngineCommand::Xread, writer.time_ms())?;
+    let options = XreadOptions::read(args, EngineCommand::Xread, writer.time_ms(), writer.format())?;
     let (served, body) = writer.reading(|reader| read_all(reader, &options, reply))?;
     let Some(timeout_ms) = options.block_ms.filter(|_| served == 0) else {
         answer(served, &body, reply);
@@ -184,6 +265,7 @@ fn read_all(
     let mut served = 0;
     let mut body = Vec::new();
     let mut writer = reply.beside(&mut body);
+    let mut quota = options.quota;
     for (key, stream, from) in wanted {
         let (Some(stream), Some(last)) = (stream, stream.and_then(|stream| stream.last_entry())) else {
             continue;
@@ -192,7 +274,11 @@ fn read_all(
             From::Behind(id) => (id.next(), options.count),
             From::LastEntry | From::New => (Some(last.id), 1),
         };
-        if let Some(start) = start.filter(|start| *start <= last.id) {
+        if let Some(start) = start.filter(|start| *start <= last.id && !quota.is_spent()) {
+            let count = match options.quota {
+                Quota::UNLIMITED => count,
+                _ => quota.take(stream.range(start, StreamId::MAX).take(count).map(Some)),
+            };
             served += 1;
             open(key, &mut writer);
             reply_entries(stream.range(start, StreamId::MAX), count, &mut writer);
@@ -202,7 +288,7 @@ fn read_all(
 }
 
 pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = XreadOptions::read(args, EngineCommand::Xreadgroup, writer.time_ms())?;
+    let options = XreadOptions::read(args, EngineCommand::Xreadgroup, writer.time_ms(), writer.format())?;
     let (group, name) = options.group.ok_or(ReplyError::XREADGROUP_NO_GROUP)?;
     let mut wanted = Vec::with_capacity(options.keys.len());
     for (key, id) in options.keys.iter().zip(options.ids) {
@@ -228,6 +314,7 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
     if options.block_ms.is_some() && writer.must_queue() {
         wanted.clear();
     }
+    let wanted = within_quota(writer, &options, group, name, wanted)?;
     if plan::admit_read(writer, &options, &wanted, reply)? && options.block_ms.is_some() {
         // A refusal to block would come after the consumer was created.
         writer.admit_waiter(args)?;
@@ -235,7 +322,8 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
     let mut served = 0;
     let mut body = Vec::new();
     let mut out = reply.beside(&mut body);
-    for (key, from) in wanted {
+    for (key, from, count) in wanted {
+        let options = XreadOptions { count, ..options };
         let Some(consumer) = consumer(writer, writer.key(key), group, name)? else { continue };
         let answered = match from {
             From::Behind(id) => again(writer, key, group, consumer, id, &options, &mut out)?,

@@ -3,11 +3,12 @@
 use std::mem;
 
 use meridian_command::{
-    Args, EngineCommand, Flags, ReplyError, ReplyWriter, Stop,
+    Args, EngineCommand, Flags, Protocol, ReplyError, ReplyWriter, Stop,
     acl::ScriptReport,
     wire::{self, Record, Records, WatchCondition},
 };
 
+use super::program_writes::bulk;
 use crate::{
     budget::{Meter, cost},
     engine::call::{answer_read, nested},
@@ -98,7 +99,8 @@ fn execute_each(
 ) -> Outcome {
     let mut one = Vec::new();
     let first = reply.position();
-    for (count, record) in (1..).zip(Records::new(records).flatten()) {
+    let mut count = 0;
+    for record in Records::new(records).flatten() {
         one.clear();
         nested(writer, &record, &mut one);
         // A transaction that only reads has no trial.
@@ -107,6 +109,16 @@ fn execute_each(
         if let Some(reason) = writer.trial_stop().or_else(|| Some(refusal()?.1)) {
             return Err(reason);
         }
+        if record.head.command == EngineCommand::ExecIf {
+            ReplyError::from_reply(&one).map_or(Ok(()), |error| Err(error.aborting_transaction()))?;
+            if one == b":1\r\n" {
+                continue;
+            }
+            reply.rewind(header);
+            reply.null_array();
+            break;
+        }
+        count += 1;
         if role == Role::FramedBatch {
             if let Some(report) = writer.take_script_report() {
                 one.splice(..0, report.encode());
@@ -138,6 +150,19 @@ fn ends_batch(writer: &mut Writer<'_>, call: &Record<'_>) -> bool {
         batch.note_call(call.head.command.spec(), &call.call().0);
         batch.wakes || meter.spent().overruns(&meter.limits())
     })
+}
+
+/// `EXEC-IF key IFEQ|IFNE|NX|XX value`. It reads by a command, which also reaches a large key of another shard.
+pub(crate) fn exec_if(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let compares = args[1].starts_with(b"IF");
+    let command = if compares { EngineCommand::Get } else { EngineCommand::Exists };
+    let head = wire::Head { command, protocol: Protocol::Resp2, db_index: writer.db_index() };
+    let mut found = Vec::new();
+    writer.with_own_lookups(|writer| nested(writer, &Record::of(head, &[&args[0]]), &mut found));
+    ReplyError::from_reply(&found).map_or(Ok(()), Err)?;
+    let matches = if compares { bulk(&found) == Some(&args[2]) } else { found == b":1\r\n" };
+    reply.integer((matches == matches!(&args[1], b"IFEQ" | b"XX")).into());
+    Ok(())
 }
 
 /// Whether no watched key has changed.
@@ -213,10 +238,13 @@ impl Queued {
             let has_key = admits_keys && wire::Once::of(&record).is_some();
             let record = if has_key { wire::without_key(record) } else { record };
             let is_transaction = has_key && record.head.command == EngineCommand::ExecuteAll;
-            if record.head.command.spec().is_internal() && !is_transaction {
+            // A condition must come before anything is changed.
+            let is_condition =
+                record.head.command == EngineCommand::ExecIf && queued.count == 0 && !admits_keys;
+            if record.head.command.spec().is_internal() && !is_transaction && !is_condition {
                 return Err(ReplyError::INTERNAL_MALFORMED);
             }
-            queued.count += 1;
+            queued.count += usize::from(!is_condition);
             queued.may_write |= record.head.command.spec().is_write();
             // A command with a key checks the memory itself, unless it replays its reply.
             queued.needs_memory |= !has_key && record.head.command.spec().flags.contains(Flags::DENYOOM);

@@ -332,7 +332,7 @@ fn execute(
     writer.set_fill(head.fill);
     receivers.into_iter().for_each(|counts| writer.give_receivers(counts));
     let full = || refuses(&writer, call).then_some(ReplyError::OUT_OF_MEMORY);
-    if let Some(error) = fence::refusal(writer.fence(), None, call).or_else(full) {
+    if let Some(error) = fence::refusal(writer.fence(), writer.format(), None, call).or_else(full) {
         return Err(error);
     }
     let requests = if head.is_batch { inner_batch(call).ok_or(MALFORMED)? } else { call.bytes };

@@ -11,7 +11,7 @@ use meridian_command::{
 };
 use meridian_topology::{ShardId, slot_of};
 
-use super::{attempt, once, participant::Proposal, program::LEADS_DIFFER};
+use super::{attempt, once, participant::Proposal, program::LEADS_DIFFER, remote::expiry_call};
 use crate::{
     budget::{Meter, tally},
     effect::{Effect, EventClass},
@@ -22,7 +22,7 @@ use crate::{
     real_time::RealTime,
     snapshot::{Input, decode_record, encode_record},
     trial::{ANY_REPLY, Redo, RedoStep},
-    value::FIELD_EXPIRY_MAX_MS,
+    value::{FIELD_EXPIRY_MAX_MS, Set},
 };
 
 const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
@@ -31,7 +31,7 @@ const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
 const EVENTS: [(EventClass, &[&str]); 9] = [
     (EventClass::Generic, &["del", "expire", "rename_from", "rename_to", "copy_to"]),
     (EventClass::String, &["set", "pfadd"]),
-    (EventClass::List, &["sortstore", "lpop", "rpop"]),
+    (EventClass::List, &["sortstore", "lpop", "rpop", "lpush", "rpush"]),
     (EventClass::Set, &["sinterstore", "sunionstore", "sdiffstore"]),
     (
         EventClass::SortedSet,
@@ -44,6 +44,8 @@ const EVENTS: [(EventClass, &[&str]); 9] = [
             "georadiusstore",
             "zpopmin",
             "zpopmax",
+            "zadd",
+            "zrem",
         ],
     ),
     (EventClass::Module, &["json.mset", "json.set"]),
@@ -242,6 +244,15 @@ impl<'h> WriteSplitter<'h> {
             (C::Smove, &[from, to, member]) => {
                 self.add_for_key(C::Srem, db_index, &[from, member]);
                 self.add_for_key(C::Sadd, db_index, &[to, member]);
+                let reader = writer.reader();
+                let target = reader.stored(db_index, to).and_then(Record::collection::<Set>);
+                if let Some(expiry) =
+                    target.filter(|set| set.expiring().is_some()).and_then(|set| set.expiry_of(member, 0))
+                {
+                    let at_ms = expiry.map(|at_ms| self.real_time.to_real(at_ms).to_string());
+                    let (command, args) = expiry_call(to, member, at_ms.as_ref().map(String::as_bytes));
+                    self.add_for_key(command, db_index, &args);
+                }
                 return Ok(());
             }
             (C::Lmove | C::Blmove, &[from, to, pops, pushes, ..]) => (from, to, [pops, pushes].map(is_left)),

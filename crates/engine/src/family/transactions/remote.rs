@@ -3,15 +3,19 @@
 //! A run notes the commands that it calls on such a key. The key's shard tries them on a copy, and the next run gets their
 //! replies for as long as it calls the same commands. Beyond those it guesses that the key is absent, and is then discarded.
 
+mod moves;
+mod streams;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::{
     Args, EngineCommand, Limit, Merge, ReplyError, ReplyWriter, Route,
-    number::parse_f64,
     wire::{self, ExecutionMode, Head, KeySelection, Record as Call, Records, RunHead},
 };
 
-use super::program_writes::bulk;
+pub(super) use moves::expiry_call;
+use moves::{end_move, move_element, move_elements, move_scored};
+
 use crate::{
     budget::Meter,
     dispatch::{Handler, handler},
@@ -25,8 +29,6 @@ use crate::{
 
 /// A value of more bytes in memory stays at its shard.
 const COPIED_BYTES_MAX: usize = 4096;
-/// A longer timeout of a blocking command is left for its handler to check, in seconds.
-const TIMEOUT_MAX: f64 = 1e9;
 /// In place of the work of a call that has run into a limit. The number of the [`Limit`] then stands for its growth.
 const REFUSED: u64 = u64::MAX;
 
@@ -191,7 +193,7 @@ fn next_tries(called: Vec<u8>, first_guess: usize) -> Vec<u8> {
     tries
 }
 
-/// Answers a command that names a remote key. `None` if its handler must run, on the scratch store.
+/// Answers a command that names a remote key, or whose parts no shard could repeat by itself. `None` if its handler must run, on the scratch store.
 #[cold]
 pub(crate) fn answer(
     writer: &mut Writer<'_>,
@@ -203,8 +205,11 @@ pub(crate) fn answer(
     if spec.is_internal() || spec.route == Route::Script {
         return None;
     }
-    let keys = Call::of(head, args.as_slice()).keys();
+    if let Some(read) = streams::one_by_one(writer, &Call::of(head, args.as_slice()), reply) {
+        return Some(read);
+    }
     let remote = writer.transactions().remote.as_deref()?;
+    let keys = Call::of(head, args.as_slice()).keys();
     if !keys.iter().any(|key| remote.keys.contains_key(*key)) {
         return None;
     }
@@ -213,6 +218,8 @@ pub(crate) fn answer(
     }
     let moved = key_by_key(writer, head, args.as_slice(), reply)
         .or_else(|| move_element(writer, head, args.as_slice(), reply))
+        .or_else(|| move_elements(writer, head, args.as_slice(), reply))
+        .or_else(|| move_scored(writer, head, args.as_slice(), reply))
         .or_else(|| pop_first(writer, &Call::of(head, args.as_slice()), reply));
     let remote = writer.transactions().remote.as_deref_mut()?;
     let large = keys.into_iter().filter(|key| moved.is_none() && remote.keys.contains_key(*key));
@@ -321,61 +328,4 @@ fn pop_first(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'
     let mut popped = Vec::new();
     nested(writer, &Records::new(&record).next()?.ok()?, &mut popped);
     Some(end_move(writer, &popped, None, reply))
-}
-
-/// Runs LMOVE, SMOVE and the like as commands with one key each. `None` for other commands, and for invalid arguments.
-fn move_element(
-    writer: &mut Writer<'_>,
-    head: Head,
-    args: &[&[u8]],
-    reply: &mut ReplyWriter<'_>,
-) -> Option<Outcome> {
-    use EngineCommand as C;
-    let is_left =
-        |end: &[u8]| [&b"RIGHT"[..], b"LEFT"].iter().position(|name| end.eq_ignore_ascii_case(name));
-    let is_timeout =
-        |text: &[u8]| parse_f64(text).is_some_and(|seconds| (0.0..TIMEOUT_MAX).contains(&seconds));
-    let mut call = |command, args: &[&[u8]]| call_quietly(writer, &Call::of(Head { command, ..head }, args));
-    let (from, to, ends) = match (head.command, args) {
-        (C::Smove, &[from, to, member]) => {
-            let types = [from, to].map(|key| call(C::Type, &[key]));
-            if types[0] != b"+none\r\n" && types.iter().any(|one| one != b"+set\r\n" && one != b"+none\r\n") {
-                return Some(Err(ReplyError::WRONG_TYPE));
-            }
-            let removed = call(C::Srem, &[from, member]);
-            let added = (removed == b":1\r\n").then(|| call(C::Sadd, &[to, member]));
-            return Some(end_move(writer, &removed, added, reply));
-        }
-        (C::Lmove, &[from, to, pops, pushes]) => (from, to, [is_left(pops)?, is_left(pushes)?]),
-        (C::Blmove, &[from, to, pops, pushes, timeout]) if is_timeout(timeout) => {
-            (from, to, [is_left(pops)?, is_left(pushes)?])
-        }
-        (C::Rpoplpush, &[from, to]) => (from, to, [0, 1]),
-        (C::Brpoplpush, &[from, to, timeout]) if is_timeout(timeout) => (from, to, [0, 1]),
-        _ => return None,
-    };
-    if !matches!(&call(C::Type, &[to])[..], b"+list\r\n" | b"+none\r\n")
-        && call(C::Type, &[from]) != b"+none\r\n"
-    {
-        return Some(Err(ReplyError::WRONG_TYPE));
-    }
-    let popped = call([C::Rpop, C::Lpop][ends[0]], &[from]);
-    let pushed = bulk(&popped).map(|element| call([C::Rpush, C::Lpush][ends[1]], &[to, element]));
-    Some(end_move(writer, &popped, pushed, reply))
-}
-
-/// Replies with the reply to the removal. If the insertion has failed, the trial stops: the element would be lost.
-fn end_move(
-    writer: &mut Writer<'_>,
-    removed: &[u8],
-    inserted: Option<Vec<u8>>,
-    reply: &mut ReplyWriter<'_>,
-) -> Outcome {
-    if let Some(error) = inserted.as_deref().and_then(ReplyError::from_reply) {
-        writer.stop_trial(&error);
-        return Err(error);
-    }
-    ReplyError::from_reply(removed).map_or(Ok(()), Err)?;
-    reply.raw(removed);
-    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Internal commands that block clients, cancel blocked clients and acknowledge their late replies.
 
-use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_u64};
 
 use crate::{
     family::{
@@ -9,6 +9,7 @@ use crate::{
     },
     key_watch::{Awaits, Block, Empty, Origin},
     keyspace::Writer,
+    value::List,
 };
 
 /// The reply for a waiter that the shard does not know. No RESP reply begins with this byte.
@@ -17,7 +18,7 @@ const UNKNOWN: &[u8] = &[1];
 const LOOKUP: u64 = 50;
 
 /// `TX-WAIT condition key…`: this shard's part of a blocking command over several shards. It replies once a key meets the
-/// condition: `list` or `zset` for its type, `after ID…` with an id for each stream, or `group NAME`.
+/// condition: `list` or `zset` for its type, `elements COUNT` for a list of at least that length, `after ID…` with an id for each stream, or `group NAME`.
 pub(crate) fn wait(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let keys = args.as_slice()[1..].to_vec();
     writer.meter().note(keys.len() as u64 * LOOKUP);
@@ -26,6 +27,10 @@ pub(crate) fn wait(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         (Awaits::Stream, streams.any(|(key, id)| has_entries_after(writer, key, id)))
     } else if let Some(group) = args[0].strip_prefix(b"group ") {
         (Awaits::StreamOrGone, keys.iter().any(|key| has_entries_for(writer, key, group)))
+    } else if let Some(count) = args[0].strip_prefix(b"elements ").and_then(parse_u64) {
+        let mut length =
+            |key| writer.collection::<List>(writer.key(key)).ok().flatten().map_or(0, |list| list.len());
+        (Awaits::List, keys.iter().any(|key| length(key) as u64 >= count))
     } else {
         let awaits = if &args[0] == b"zset" { Awaits::SortedSet } else { Awaits::List };
         (awaits, keys.iter().any(|key| awaits.wakes(writer.type_of(writer.key(key)))))

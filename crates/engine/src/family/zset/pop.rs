@@ -189,7 +189,12 @@ pub(crate) fn bzmpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     wait(writer, reply, options.keys.to_vec(), timeout_ms)
 }
 
-fn wait(writer: &mut Writer<'_>, reply: &mut ReplyWriter<'_>, keys: Vec<&[u8]>, timeout_ms: u64) -> Outcome {
+pub(super) fn wait(
+    writer: &mut Writer<'_>,
+    reply: &mut ReplyWriter<'_>,
+    keys: Vec<&[u8]>,
+    timeout_ms: u64,
+) -> Outcome {
     let awaits = Awaits::SortedSet;
     writer.block(
         reply,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
-use meridian_topology::Format;
+use meridian_topology::{Feature, Format};
 
 use super::{
     bound::{Bounds, By},
@@ -24,6 +24,8 @@ struct Form {
     stores: bool,
     /// Whether LIMIT is allowed on a range by rank, as in Upstash.
     limits_ranks: bool,
+    /// Whether Valkey's XX is allowed.
+    takes_xx: bool,
 }
 
 /// A parsed range query.
@@ -32,6 +34,8 @@ struct RangeRequest<'a> {
     bounds: Bounds<'a>,
     reverse: bool,
     with_scores: bool,
+    /// XX: a missing key gives nil.
+    tells_absence: bool,
     /// The offset and count of LIMIT. A negative count means all remaining members.
     limit: Option<(i64, i64)>,
 }
@@ -42,6 +46,7 @@ impl<'a> RangeRequest<'a> {
         let mut by = form.by;
         let mut reverse = form.reverse;
         let mut with_scores = false;
+        let mut tells_absence = false;
         let mut limit = None;
         let mut rest = args.as_slice().get(2..).unwrap_or_default();
         while let [option, after @ ..] = rest {
@@ -49,6 +54,8 @@ impl<'a> RangeRequest<'a> {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
             if !form.stores && is(b"WITHSCORES") {
                 with_scores = true;
+            } else if form.takes_xx && is(b"XX") {
+                tells_absence = true;
             } else if is(b"LIMIT")
                 && let [first, count, after @ ..] = rest
             {
@@ -77,7 +84,7 @@ impl<'a> RangeRequest<'a> {
         let swapped = reverse && by != By::Rank;
         let [low, high, ..] = *args.as_slice() else { return Err(ReplyError::SYNTAX) };
         let (low, high) = if swapped { (high, low) } else { (low, high) };
-        Ok(RangeRequest { bounds: Bounds::read(by, low, high)?, reverse, with_scores, limit })
+        Ok(RangeRequest { bounds: Bounds::read(by, low, high)?, reverse, with_scores, tells_absence, limit })
     }
 
     fn ranks(&self, set: &SortedSet, format: Format) -> Range<usize> {
@@ -95,9 +102,14 @@ impl<'a> RangeRequest<'a> {
 }
 
 fn answer(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, form: Form) -> Outcome {
+    let form = Form { takes_xx: reader.format().has(Feature::Redis812), ..form };
     let wanted = RangeRequest::read(args.from(1), form)?;
     let Some(set) = reader.collection::<SortedSet>(&args[0])? else {
-        reply.array(0);
+        if wanted.tells_absence {
+            reply.null_array()
+        } else {
+            reply.array(0)
+        }
         return Ok(());
     };
     let ranks = wanted.ranks(&set, reader.format());

@@ -1,6 +1,7 @@
 //! ZSCAN: iterates over the members of a sorted set with a cursor.
 
 use meridian_command::{Args, ReplyWriter};
+use meridian_topology::Feature;
 
 use super::score_text;
 use crate::{
@@ -18,13 +19,16 @@ pub(crate) fn zscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
         begin_reply(reply, 0, 0);
         return Ok(());
     };
-    let options = ScanOptions::read(args.from(2), false)?;
+    let options =
+        ScanOptions::read(args.from(2), reader.format().has(Feature::Redis812).then_some(b"NOSCORES"))?;
     let (mut found, next) = set.scan(cursor, options.count);
     options.retain(reader.meter(), &mut found, |(member, _)| member)?;
-    begin_reply(reply, next, found.len() * 2);
+    begin_reply(reply, next, found.len() * if options.no_values { 1 } else { 2 });
     for (member, score) in found {
         reply.bulk(member);
-        reply.bulk(stored_text(reply, &set, score).as_bytes());
+        if !options.no_values {
+            reply.bulk(stored_text(reply, &set, score).as_bytes());
+        }
     }
     Ok(())
 }

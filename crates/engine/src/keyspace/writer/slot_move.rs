@@ -20,7 +20,7 @@ use crate::{
         StreamStatistics, bytes_left, encode_changes, expiry_of, memory_left, put_clock,
     },
     snapshot::{CorruptSnapshot, Input},
-    value::{Hash, stream::Stream},
+    value::{Hash, Set, stream::Stream},
 };
 
 impl Writer<'_> {
@@ -254,13 +254,20 @@ impl Writer<'_> {
             if let Some(at_ms) = writer.find(key).and_then(Record::expiry) {
                 writer.set_expiry(key, Some(convert(at_ms)));
             }
-            // Fails for the other types, which have no fields.
+            // Each fails for the other types.
             drop(writer.change(key, |hash: &mut Hash, settings| {
-                let expiring = hash.fields(0).filter_map(|field| Some((field.name.to_vec(), field.expiry?)));
-                for (name, at_ms) in expiring.collect::<Vec<_>>() {
+                for (name, at_ms) in expiries(hash) {
                     hash.set_expiry(&name, Some(convert(at_ms)), settings);
                 }
             }));
+            if writer.collection::<Set>(key).is_ok_and(|set| set.is_some_and(|set| set.expiring().is_some()))
+            {
+                drop(writer.change(key, |set: &mut Set, settings| {
+                    for (name, at_ms) in set.expiring().map(expiries).unwrap_or_default() {
+                        set.set_expiry(&name, Some(convert(at_ms)), settings);
+                    }
+                }));
+            }
         });
     }
 
@@ -471,4 +478,9 @@ impl Writer<'_> {
             self.database.stamp_floor_ms = self.database.stamp_floor_ms.max(stamp_ms);
         }
     }
+}
+
+/// The fields that expire, with their times.
+fn expiries(hash: &Hash) -> Vec<(Vec<u8>, u64)> {
+    hash.fields(0).filter_map(|field| Some((field.name.to_vec(), field.expiry?))).collect()
 }

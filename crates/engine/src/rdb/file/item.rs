@@ -3,7 +3,7 @@
 use meridian_command::rdb::{catalog_field, opcode, put_length, put_text};
 
 use super::{RdbError, RdbFile, RdbItem, pieces::PIECE_ELEMENTS};
-use crate::rdb::{VERSION_ARRAY, portable::put_item};
+use crate::rdb::{FOOTER, VERSION_ARRAY, VERSION_VALKEY, portable::put_item};
 
 impl RdbItem {
     /// Appends the item as an RDB file holds it.
@@ -31,11 +31,18 @@ impl RdbItem {
     /// # Errors
     /// Fails if the payload is malformed.
     pub fn split_into(self, out: &mut Vec<RdbItem>) -> Result<(), RdbError> {
-        if !matches!(&self, RdbItem::Key { payload, .. } if payload.len() > PIECE_ELEMENTS) {
-            out.push(self);
-            return Ok(());
-        }
-        let mut bytes = format!("REDIS{VERSION_ARRAY:04}").into_bytes();
+        let version = match &self {
+            RdbItem::Key { payload, .. } if payload.len() > PIECE_ELEMENTS => {
+                &payload[payload.len() - FOOTER..]
+            }
+            _ => {
+                out.push(self);
+                return Ok(());
+            }
+        };
+        let is_of_valkey = u16::from_le_bytes([version[0], version[1]]) >= VERSION_VALKEY;
+        let mut bytes =
+            format!("REDIS{:04}", if is_of_valkey { VERSION_VALKEY } else { VERSION_ARRAY }).into_bytes();
         self.encode(&mut bytes);
         drop(self);
         // A checksum of 0 is not verified.

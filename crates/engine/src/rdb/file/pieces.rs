@@ -48,9 +48,11 @@ impl<R: Read> RdbFile<R> {
         expires_at: Option<u64>,
     ) -> Result<RdbItem, RdbError> {
         let source = match kind {
-            kind::LIST | kind::SET | kind::HASH | kind::HASH_METADATA | kind::ZSET_2 if self.in_pieces => {
+            kind::LIST | kind::SET | kind::HASH | kind::HASH_METADATA | kind::SET_METADATA | kind::ZSET_2
+                if self.in_pieces && !self.is_valkeys_type(kind) =>
+            {
                 self.value = vec![kind];
-                self.bytes(if kind == kind::HASH_METADATA { 8 } else { 0 })?;
+                self.bytes(if matches!(kind, kind::HASH_METADATA | kind::SET_METADATA) { 8 } else { 0 })?;
                 Source::File { head: self.value.clone(), left: self.count()? }
             }
             _ => {

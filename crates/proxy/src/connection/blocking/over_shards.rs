@@ -41,8 +41,12 @@ fn timeout_of(call: &Record<'_>) -> Option<Duration> {
         return (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
     }
     let args = call.args();
-    let is_first = matches!(call.head.command, EngineCommand::Blmpop | EngineCommand::Bzmpop);
-    let seconds = parse_f64(if is_first { args.iter().next() } else { args.iter().last() }?)?;
+    let seconds = parse_f64(match call.head.command {
+        EngineCommand::Blmpop | EngineCommand::Bzmpop => args.get(0),
+        EngineCommand::Bzmove => args.get(3),
+        EngineCommand::Blmovem => args.get(4),
+        _ => args.iter().last(),
+    }?)?;
     Duration::try_from_secs_f64(seconds).ok().filter(|_| seconds > 0.0)
 }
 

@@ -13,7 +13,7 @@ const FILL: &str = "for i = 1, 700 do local item = 'element:' .. i \
     return redis.call('setrange', KEYS[1] .. 'text', 9000, 'x')";
 const TAGS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
 /// `@` stands for a hash tag, `#` for a number, and `last` for the reply to the previous call.
-const CALLS: [&str; 24] = [
+const CALLS: [&str; 37] = [
     "'rpop', '@list'",
     "'lpush', '@list', last",
     "'lrange', '@list', -2, -1",
@@ -24,6 +24,19 @@ const CALLS: [&str; 24] = [
     "'lmove', '@list', '@list', 'up', 'left'",
     "'smove', '@set', '@set', 'element:#'",
     "'smove', '@set', '@hash', 'element:#'",
+    "'lmovem', '@list', '@list', 'left', 'left', 'count', #, 'bulk'",
+    "'lmovem', '@short', '@list', 'right', 'left', 'exactly', #, 'obo'",
+    "'lmovem', '@list', '@set', 'left', 'left'",
+    "'spexpireat', '@set', 500000000000#, 'members', 1, 'element:#'",
+    "'spexpiretime', '@set', 'members', 3, 'element:#', 'element:1', 'element:2'",
+    "'smove', '@set', '@few', 'element:#'",
+    "'smove', '@few', '@set', 'element:#'",
+    "'zmove', '@zset', '@zset', 'max', 'count', #",
+    "'zmove', '@zset', '@top', 'byscore', #0, '+inf', 'count', 2",
+    "'zmove', '@zset', '@hash', 'min'",
+    "'zmovemember', '@zset', '@zset', 'xx', 'members', 3, 'element:#0', 'none', 'element:#0'",
+    "'zmovemember', '@top', '@zset', 'nx', 'members', 2, 'element:#', 'element:#0'",
+    "'sdiffcard', 2, '@set', '@few'",
     "'srem', '@set', 'element:#'",
     "'sintercard', 2, '@set', '@set'",
     "'zincrby', '@zset', #, last",

@@ -44,7 +44,7 @@ fn a_type_that_meridian_lacks_is_found_among_all_keys_and_stops_no_other() -> Re
         for more in [&[][..], &["--scan"]] {
             source.call(&["VADD", "vectors", "VALUES", "2", "1", "2", "a"])?;
             Setup::new(1).run(|cluster| {
-                const REASON: &str = "it has the type vectorset, which meridian lacks";
+                const REASON: &str = "it has the type vectorset";
                 let mut migration = Migration::new(cluster, 0, &url, more)?;
                 let said = migration.expect(&format!("assess {url} --db shop"), 1, REASON)?;
                 ensure!(said.contains("would stop the migration") && said.contains("VADD"), "{said}");

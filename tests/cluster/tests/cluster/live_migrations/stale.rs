@@ -24,6 +24,7 @@ UNLINK | n% |, BITFIELD field | SET u8 # 7 |, PFADD visitors | # |, PFMERGE all-
 RPUSH l | # |, LPUSH l | # |, RPUSHX l | # |, LPUSHX l | # |, LMPOP 10000 | l | LEFT COUNT 9000, BLPOP | l | 0, BRPOP | l | 0
 BLMPOP 0 10000 | l | RIGHT COUNT 9000, RPUSH few 1, SORT few | GET m% | STORE sorted
 SADD s | # s# |, SREM s | # |, SADD t 1 s1, SINTERSTORE s1 | t |, SUNIONSTORE s2 s | t |, SDIFFSTORE s3 t | none |
+SADDEX u EX 9000 MEMBERS 10000 | # |, SPERSIST u MEMBERS 10000 | # |, SEXPIRE u 9000 MEMBERS 10000 | # |
 ZADD z | # a# # b# |, ZREM z | a# |, ZADD y 1 a, ZUNIONSTORE z1 10001 z | y |, ZINTERSTORE z2 10000 | y |
 ZDIFFSTORE z3 10001 y | none |, ZMPOP 10000 | z | MIN COUNT 9000, BZPOPMIN | z | 0, BZPOPMAX | z | 0
 BZMPOP 0 10000 | z | MAX COUNT 9, GEOADD g | 1.# 2.# p# |

@@ -65,8 +65,10 @@ impl Server {
 
     /// Whether the server can hold the results of a command. It need not have those that only set strings, for example.
     pub(super) fn can_follow(&self, spec: &CommandSpec) -> bool {
-        !matches!(spec.group, Group::Hash | Group::Stream | Group::Array | Group::Json | Group::Bloom)
-            || self.commands.contains(spec.name)
+        !matches!(
+            spec.group,
+            Group::Hash | Group::Set | Group::Stream | Group::Array | Group::Json | Group::Bloom
+        ) || self.commands.contains(spec.name)
     }
 
     /// Whether the server has the options of a stream command that are part of its records.

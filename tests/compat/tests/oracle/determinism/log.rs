@@ -301,7 +301,12 @@ impl Log {
             wire::WatchCondition { db_index, moment, key: &key }.put(&mut conditions);
         }
         let count = self.random.random_range(0..6);
-        let records: Vec<u8> = (0..count).flat_map(|_| self.any_record().1).collect();
+        let guards = [&b"IFEQ"[..], b"IFNE", b"NX", b"XX"];
+        let condition = guards.get(self.random.random_range(0..20));
+        let mut records = condition
+            .map(|condition| make(EngineCommand::ExecIf, &[b"lock", condition, b"mine"]).1)
+            .unwrap_or_default();
+        records.extend((0..count).flat_map(|_| self.any_record().1));
         make(EngineCommand::ExecuteAll, &[&conditions, &records])
     }
 
@@ -389,7 +394,10 @@ impl Log {
                 (EngineCommand::ExecuteOnce, record)
             }
             0 => make(EngineCommand::Setting, &[name, setting]),
-            1 => make(EngineCommand::Setting, &[b"notify-keyspace-events", b"KEAoc"]),
+            1 => {
+                let events = if self.random.random_bool(0.3) { "ETA" } else { "KEAoc" };
+                make(EngineCommand::Setting, &[b"notify-keyspace-events", events.as_bytes()])
+            }
             2 => make(EngineCommand::UnwatchKeys, &[&key]),
             3 => make(EngineCommand::CancelWaiter, &[&session, &sequence, b"timeout"]),
             4 => make(EngineCommand::ScriptLearn, &[b"0", b"return 1"]),

@@ -85,7 +85,7 @@ fn parts(value: Plain) -> Option<Vec<String>> {
         Plain::SortedSet(members) => {
             members.iter().map(|(name, score)| format!("{}={score}", text(name))).collect()
         }
-        Plain::Array(_) | Plain::Json(_) | Plain::Bloom(_) => return None,
+        Plain::ExpiringSet(_) | Plain::Array(_) | Plain::Json(_) | Plain::Bloom(_) => return None,
     };
     parts.sort();
     Some(parts)

@@ -15,7 +15,8 @@ use crate::{
 pub(super) enum Source<'a> {
     Absent,
     Sorted(Cow<'a, SortedSet>),
-    Plain(Cow<'a, Set>),
+    /// A set, with the time at which it is read.
+    Plain(Cow<'a, Set>, u64),
 }
 
 impl<'a> Source<'a> {
@@ -23,7 +24,7 @@ impl<'a> Source<'a> {
         match reader.find(key).map(Record::value) {
             None => Ok(Source::Absent),
             Some(ValueRef::SortedSet(set)) => Ok(Source::Sorted(set)),
-            Some(ValueRef::Set(set)) => Ok(Source::Plain(set)),
+            Some(ValueRef::Set(set)) => Ok(Source::Plain(set, reader.entry_ms())),
             Some(_) => Err(ReplyError::WRONG_TYPE),
         }
     }
@@ -32,7 +33,7 @@ impl<'a> Source<'a> {
         match self {
             Source::Absent => 0,
             Source::Sorted(set) => set.len(),
-            Source::Plain(set) => set.len(),
+            Source::Plain(set, at_ms) => set.len(*at_ms),
         }
     }
 
@@ -40,7 +41,7 @@ impl<'a> Source<'a> {
         match self {
             Source::Absent => None,
             Source::Sorted(set) => set.score(member),
-            Source::Plain(set) => set.contains(member).then_some(1.0),
+            Source::Plain(set, at_ms) => set.contains(member, *at_ms).then_some(1.0),
         }
     }
 
@@ -49,8 +50,8 @@ impl<'a> Source<'a> {
         match self {
             Source::Absent => {}
             Source::Sorted(set) => set.visit(0..usize::MAX, false, each),
-            Source::Plain(set) => {
-                set.members().all(|member| each(&member, 1.0));
+            Source::Plain(set, at_ms) => {
+                set.members(*at_ms).all(|member| each(&member, 1.0));
             }
         }
     }

@@ -1,10 +1,11 @@
-//! Normalizes the options of hash commands, which since Redis 8.4 may come before or after `FIELDS`.
+//! Normalizes the options of commands on fields or members, which since Redis 8.4 may come before or after `FIELDS` or `MEMBERS`.
 //!
-//! The options are validated and moved before `FIELDS`. Handlers therefore parse a single order, the one that log
+//! The options are validated and moved before that keyword. Handlers therefore parse a single order, the one that log
 //! entries before format 5 use.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
+use super::Terms;
 use crate::family::integer;
 
 const TIMES: [&[u8]; 4] = [b"EX", b"PX", b"EXAT", b"PXAT"];
@@ -12,16 +13,17 @@ const CONDITIONS: [&[u8]; 4] = [b"NX", b"XX", b"GT", b"LT"];
 
 /// Reorders a command's arguments so that its options precede the field list. `args` starts at the first argument that
 /// can be an option or `FIELDS`.
-pub(super) fn in_order<'a>(
+pub(crate) fn in_order<'a>(
     args: Args<'a>,
     command: EngineCommand,
+    terms: Terms,
     reply: &ReplyWriter<'_>,
 ) -> Result<Vec<&'a [u8]>, ReplyError> {
     if reply.is_legacy() {
         return Ok(args.as_slice().to_vec());
     }
     let gets = command == EngineCommand::Hgetex;
-    let sets = command == EngineCommand::Hsetex;
+    let sets = matches!(command, EngineCommand::Hsetex | EngineCommand::Saddex);
     let mut options = Vec::with_capacity(args.len());
     let mut fields = None;
     let mut rest = args.as_slice();
@@ -30,11 +32,11 @@ pub(super) fn in_order<'a>(
     while let [option, ..] = rest {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         let takes_time = (gets || sets) && TIMES.into_iter().any(is);
-        let (words, after) = if is(b"FIELDS") {
+        let (words, after) = if is(terms.keyword) {
             if fields.is_some() {
-                return Err(ReplyError::FIELDS_TWICE);
+                return Err(terms.keyword_twice);
             }
-            let (list, after) = split_fields(rest, command)?;
+            let (list, after) = split_fields(rest, command, &terms)?;
             fields = Some(list);
             (&[][..], after)
         } else if takes_time || gets && is(b"PERSIST") || sets && is(b"KEEPTTL") {
@@ -47,7 +49,7 @@ pub(super) fn in_order<'a>(
                 integer(time)?;
             }
             split
-        } else if sets && (is(b"FNX") || is(b"FXX")) {
+        } else if sets && terms.conditions.into_iter().any(is) {
             rest.split_at(1)
         } else if !gets && !sets && CONDITIONS.into_iter().any(is) {
             if !is(condition.get_or_insert(*option)) {
@@ -61,30 +63,28 @@ pub(super) fn in_order<'a>(
         rest = after;
     }
     options.extend(condition);
-    options.extend(fields.ok_or(ReplyError::FIELDS_ABSENT)?);
+    options.extend(fields.ok_or(terms.keyword_absent)?);
     Ok(options)
 }
 
 type OptionWords<'a> = &'a [&'a [u8]];
 
 /// Splits `FIELDS count field…` from the arguments after it.
-fn split_fields(
-    words: OptionWords<'_>,
+fn split_fields<'a>(
+    words: OptionWords<'a>,
     command: EngineCommand,
-) -> Result<(OptionWords<'_>, OptionWords<'_>), ReplyError> {
-    let exchanges = matches!(command, EngineCommand::Hgetex | EngineCommand::Hsetex);
+    terms: &Terms,
+) -> Result<(OptionWords<'a>, OptionWords<'a>), ReplyError> {
+    let exchanges = matches!(command, EngineCommand::Hgetex | EngineCommand::Hsetex | EngineCommand::Saddex);
     let count = match words {
         [_, count, ..] if exchanges => count,
         [_, count, _, ..] => count,
         _ if exchanges => return Err(ReplyError::wrong_arity(command.spec())),
-        _ => return Err(ReplyError::FIELDS_EMPTY),
+        _ => return Err(terms.keyword_alone.clone()),
     };
     let count = parse_i64(count).filter(|count| (1..=i64::from(i32::MAX)).contains(count));
-    let count = count.ok_or(if exchanges {
-        ReplyError::INVALID_FIELD_COUNT
-    } else {
-        ReplyError::NUMFIELDS_NOT_POSITIVE
-    })?;
+    let count = count
+        .ok_or_else(|| if exchanges { &terms.count_of_exchange } else { &terms.count_of_expire }.clone())?;
     let width = if command == EngineCommand::Hsetex { 2 } else { 1 };
     words.split_at_checked(2 + width * count as usize).ok_or(ReplyError::FIELDS_TOO_FEW)
 }
