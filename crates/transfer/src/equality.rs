@@ -58,11 +58,13 @@ impl fmt::Display for Difference {
 }
 
 impl Tolerance {
-    /// `None` if the keys are equal. Keys and fields that expire by `soon_ms`, a Unix time, may be absent.
+    /// `None` if the keys are equal. Keys, fields and members that expire by `soon_ms`, a Unix time, may be absent.
     pub fn difference(self, source: &Fetched, target: &Fetched, soon_ms: u64) -> Option<Difference> {
         let is_going = |key: &DumpedKey| {
             key.expires_at.is_some_and(|at| at <= soon_ms)
-                || self.value(key, soon_ms) == Some(Plain::Hash(Vec::new()))
+                || self
+                    .value(key, soon_ms)
+                    .is_ok_and(|value| value == Plain::Hash(Vec::new()) || value == Plain::Set(Vec::new()))
         };
         let (source, target) = match (source, target) {
             (Err(reason), _) | (_, Err(reason)) => return Some(Difference::Unreadable(reason.clone())),
