@@ -21,6 +21,7 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_varint},
 };
 pub(crate) use progress::RestoreProgress;
+pub use restriction::library_needs_valkey;
 
 /// Set in the byte of the mode if a restriction follows the token.
 const RESTRICTED: u8 = 0x80;

@@ -63,7 +63,7 @@ pub use engine::{
 pub use entry::CorruptEntry;
 pub use eviction::{Evictor, MemoryLimit, Victim};
 pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
-pub use fence::encode_fence;
+pub use fence::{encode_fence, library_needs_valkey};
 pub use indexes::{
     DocumentPin, DocumentView, Fetched, IndexedDatabase, Marks, PinKind, PinLost, Projection, ScanCursor,
     Version, check_json_paths,

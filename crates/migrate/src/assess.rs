@@ -109,8 +109,8 @@ pub fn assess(
     blocking.extend(sample.unsupported());
     warnings.extend(sample.caveat());
     blocking.extend(libraries::refused(&source)?);
-    let needed_bytes = bytes / 100 * MEMORY_PERCENT;
-    blocking.extend(memory::shortage(cluster, &listed, &sample.footprint(needed_bytes), &mut warnings)?);
+    let footprint = sample.footprint(bytes / 100 * MEMORY_PERCENT);
+    blocking.extend(memory::shortage(cluster, &listed, &footprint, &mut warnings)?);
     for Obstacle { blocks, text } in counts.lacking(&mut nodes[0], method != LiveMethod::Scan)? {
         (if blocks { &mut blocking } else { &mut warnings }).push(text);
     }
@@ -138,7 +138,7 @@ pub fn assess(
             .writes()
             .zip(before.writes())
             .map(|(now, before)| per_second(now.saturating_sub(before))),
-        needed_bytes,
+        needed_bytes: footprint.bytes(),
         method: method.to_string(),
         freeze,
         way_back,

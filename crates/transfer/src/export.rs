@@ -10,7 +10,7 @@ use std::{
 
 use flate2::{Compression, write::GzEncoder};
 use meridian_command::rdb::catalog_field;
-use meridian_engine::{Dialect, Plain};
+use meridian_engine::{Dialect, Plain, library_needs_valkey};
 use tempfile::NamedTempFile;
 
 use crate::{
@@ -175,7 +175,16 @@ impl ExportEncoder<'_> {
             version = version.max(value.version(dialect));
             Ok(())
         })?;
-        let mut file = RdbFileWriter::begin(out, version.into(), libraries).map_err(failed)?;
+        let is_for_redis = consumer.is_some_and(|consumer| consumer != RdbConsumer::Valkey9);
+        let (refused, libraries): (Vec<_>, Vec<_>) =
+            libraries.iter().cloned().partition(|code| is_for_redis && library_needs_valkey(code));
+        for code in refused {
+            let head = code.split(|byte| *byte == b'\n').next().unwrap_or_default().escape_ascii();
+            self.report
+                .omissions
+                .other(format!("the library of functions \"{head}\": Redis lacks the name `server`"));
+        }
+        let mut file = RdbFileWriter::begin(out, version.into(), &libraries).map_err(failed)?;
         file.add(&catalog_field(&catalog.encode())).map_err(failed)?;
         self.each(|key, value| {
             file.add(&value.item(dialect, key.db, &key.name, key.expires_at)).map_err(failed)

@@ -48,7 +48,9 @@ pub enum FollowError {
     #[error("a shard is unavailable: {0}")]
     Unavailable(String),
     /// The database or the node has reached its memory limit. [Transient](FollowError::is_transient).
-    #[error("the database's memory is full, and nothing is evicted while it follows: raise its limit")]
+    #[error(
+        "the database's or a node's memory is full, and nothing is evicted while it follows: raise the limit"
+    )]
     MemoryFull,
     /// The token is no longer valid, or another writer was opened for the same server.
     #[error("another process has taken over the migration, or the database no longer follows")]

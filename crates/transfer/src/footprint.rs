@@ -2,6 +2,7 @@
 
 use meridian_admin::admission::Footprint;
 use meridian_command::EngineCommand;
+use meridian_engine::{Dialect, Plain};
 use meridian_topology::Slot;
 
 use crate::BareEngine;
@@ -11,9 +12,11 @@ const KEY_OVERHEAD_BYTES: u64 = 48;
 /// The scratch engine is replaced once its data exceeds this many bytes.
 const SCRATCH_BYTES_MAX: usize = 32 << 20;
 
-/// The size of a key, or of a piece of it, before it is decoded.
+/// The encoded size of a key, or of a piece of it. A [compressed](Plain::is_compressed) value counts as the plain one.
 pub fn key_weight(name: &[u8], payload: &[u8]) -> u64 {
-    (name.len() + payload.len()) as u64 + KEY_OVERHEAD_BYTES
+    let expanded = if Plain::is_compressed(payload) { Plain::of_payload(payload) } else { None };
+    let bytes = expanded.map_or(payload.len(), |value| value.payload(Dialect::Redis).len());
+    (name.len() + bytes) as u64 + KEY_OVERHEAD_BYTES
 }
 
 /// The keys that are restored: all up to a weight, and from there on one part in `divisor`.

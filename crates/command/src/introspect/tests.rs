@@ -43,7 +43,7 @@ fn names_are_filtered() {
     assert_eq!(of("filterby module json"), "*0\r\n");
     assert_eq!(of("filterby aclcat nope"), "*0\r\n");
     assert_eq!(of("filterby"), "-ERR syntax error\r\n");
-    assert!(of("filterby aclcat BITMAP").starts_with("*7\r\n"));
+    assert!(of("filterby aclcat BITMAP").starts_with("*10\r\n"));
 }
 
 #[test]

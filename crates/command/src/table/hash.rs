@@ -145,7 +145,8 @@ pub(super) const HEXPIRE: Row = Row::write("HEXPIRE", Hash, AtLeast(6))
         .optional(),
         Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()]).token("FIELDS"),
     ])
-    .doc("7.4.0", "Sets in how many seconds fields expire.", "O(N) where N is the number of fields named.");
+    .doc("7.4.0", "Sets in how many seconds fields expire.", "O(N) where N is the number of fields named.")
+    .differs("As in Valkey, it and its three siblings take `XX` together with `GT` or `LT`.");
 
 pub(super) const HPEXPIRE: Row = Row::write("HPEXPIRE", Hash, AtLeast(6))
     .keys(&[KeySpec::at(1, KeyFlags::UPDATES)])
@@ -331,7 +332,8 @@ pub(super) const HSETEX: Row = Row::write("HSETEX", Hash, AtLeast(6))
         )
         .token("FIELDS"),
     ])
-    .doc("8.0.0", "Sets fields with an expiry.", "O(N) where N is the number of fields that are set.");
+    .doc("8.0.0", "Sets fields with an expiry.", "O(N) where N is the number of fields that are set.")
+    .differs("Also takes Valkey's `NX` and `XX`, which are about the key.");
 
 pub(super) const HIMPORT: Row = Row::container("HIMPORT", Hash).since(Feature::Redis812).doc(
     "8.10.0",

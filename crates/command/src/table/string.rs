@@ -303,7 +303,8 @@ pub(super) const INCREX: Row = Row::write("INCREX", String, AtLeast(2))
         .optional(),
         Arg::word("enx", "ENX").optional(),
     ])
-    .doc("8.8.0", "Adds to the number that a key holds, within bounds, and sets its expiry.", "O(1)");
+    .doc("8.8.0", "Adds to the number that a key holds, within bounds, and sets its expiry.", "O(1)")
+    .differs("Also takes Valkey's `NX` and `XX`, which are about the key.");
 
 pub(super) const DELIFEQ: Row = Row::write("DELIFEQ", String, Exactly(3))
     .keys(&[KeySpec::at(1, COMPARED_AND_DELETED)])

@@ -4,6 +4,7 @@
 mod options;
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
+use meridian_topology::Feature;
 pub(crate) use options::in_order;
 
 use crate::{
@@ -113,7 +114,6 @@ impl Measure {
 /// The NX, XX, GT or LT condition for setting a part's expiry.
 #[derive(Clone, Copy, Debug)]
 enum ExpireCondition {
-    Always,
     WithoutExpiry,
     WithExpiry,
     Greater,
@@ -135,7 +135,6 @@ impl ExpireCondition {
     /// Whether the condition allows replacing the expiry `old` by `new`. For GT and LT, no expiry counts as infinite.
     fn holds(self, old: Option<u64>, new: u64) -> bool {
         match self {
-            ExpireCondition::Always => true,
             ExpireCondition::WithoutExpiry => old.is_none(),
             ExpireCondition::WithExpiry => old.is_some(),
             ExpireCondition::Greater => old.is_some_and(|old| new > old),
@@ -173,16 +172,16 @@ pub(crate) fn expire<T: Expirable>(
     let now_ms = writer.expired_ms();
     writer.collection::<T>(key)?;
     let at_ms = measure.at_ms(&args[1], writer.time(), command)?;
-    let ordered = in_order(args.from(2), command, T::TERMS, reply)?;
-    let condition = ordered.first().and_then(|option| ExpireCondition::of(option));
-    let rest = Args::new(&ordered).from(usize::from(condition.is_some()));
-    let names = names(rest, T::TERMS, T::TERMS.count_of_expire)?;
-    let condition = condition.unwrap_or(ExpireCondition::Always);
+    let ordered = in_order(args.from(2), command, T::TERMS, writer.format(), reply)?;
+    let conditions_max = if writer.format().has(Feature::Redis812) { 2 } else { 1 };
+    let conditions: Vec<_> =
+        ordered.iter().take(conditions_max).map_while(|option| ExpireCondition::of(option)).collect();
+    let names = names(Args::new(&ordered).from(conditions.len()), T::TERMS, T::TERMS.count_of_expire)?;
     T::afford_expiries(writer, key, names);
     let answers = writer.change_if(key, |parts: &mut T, settings| {
         let mut set = |name: &[u8]| {
             let Some(old) = parts.expiry_of(name, now_ms) else { return ABSENT };
-            if !condition.holds(old, at_ms) {
+            if !conditions.iter().all(|condition| condition.holds(old, at_ms)) {
                 return NOT_MET;
             }
             if at_ms <= now_ms {

@@ -37,6 +37,14 @@ pub(super) fn refusal(
         {
             "this type of value".to_owned()
         }
+        [.., code]
+            if command == EngineCommand::FunctionLoad
+                && !server.is_valkey
+                && format.has(Feature::ScriptServer)
+                && library_needs_valkey(code) =>
+        {
+            "the name `server` in libraries".to_owned()
+        }
         _ => {
             let (option, ..) =
                 newer_option(command, args).filter(|(_, redis, valkey)| !has(server, *redis, *valkey))?;
@@ -46,10 +54,16 @@ pub(super) fn refusal(
     Some(ReplyError::source_lacks(&server.to_string(), &lacking))
 }
 
+/// Whether a library registers its functions through `server`, so that Redis cannot load it.
+pub fn library_needs_valkey(code: &[u8]) -> bool {
+    const CALL: &[u8] = b"server.register_function";
+    code.windows(CALL.len()).any(|window| window == CALL)
+}
+
 /// Whether Valkey 9.2 has added this write.
 fn is_new_in_valkey_92(command: EngineCommand, args: &[&[u8]]) -> bool {
     match command {
-        EngineCommand::Xackdel | EngineCommand::Xdelex => true,
+        EngineCommand::Xackdel | EngineCommand::Xdelex | EngineCommand::Increx | EngineCommand::Delex => true,
         EngineCommand::Set => newer_option(command, args).is_some_and(|(option, ..)| option == "IFNE"),
         _ => false,
     }

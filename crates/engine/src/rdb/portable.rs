@@ -5,7 +5,7 @@ use meridian_topology::Format;
 
 use super::{
     Corrupt, FOOTER, Plain, PlainMember, PlainProducers, VERSION, VERSION_ARRAY, VERSION_FIELD_EXPIRY,
-    VERSION_MEMBER_EXPIRY, VERSION_VALKEY, kind, read, write::write,
+    VERSION_MEMBER_EXPIRY, VERSION_VALKEY, kind, read, read::without_metadata, write::write,
 };
 use crate::{
     budget::Meter,
@@ -61,6 +61,13 @@ impl Plain {
     /// Like [`Plain::decode`], without the reason.
     pub fn of_payload(payload: &[u8]) -> Option<Plain> {
         Plain::decode(payload).ok()
+    }
+
+    /// Whether a payload has a compressed bitmap or a hash with a template. These take far less memory in their Redis than
+    /// as plain values.
+    pub fn is_compressed(payload: &[u8]) -> bool {
+        let kind = without_metadata(payload).ok().and_then(<[u8]>::first);
+        matches!(kind, Some(&(kind::BITMAP | kind::HASH_TEMPLATE_LISTPACK | kind::HASH_TEMPLATE_ARRAY)))
     }
 
     /// A set of these members: an [`Plain::ExpiringSet`] only if one of them expires.

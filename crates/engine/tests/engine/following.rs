@@ -327,3 +327,22 @@ fn after_a_cutover_the_writes_that_the_source_lacks_are_refused() {
         assert!(!is_refused(target.execute(&[set_fence(DatabaseMode::Open, TOKEN + 2), script])));
     }
 }
+
+#[test]
+fn the_restriction_follows_what_valkey_has_added() {
+    let library = b"#!lua name=l\nserver.register_function('f', function() end)";
+    for (is_valkey, version, refused) in [
+        (true, [9, 2], [false; 3]),
+        (true, [9, 1], [true, true, false]),
+        (false, [8, 12], [false, false, true]),
+    ] {
+        let server = ServerVersion { is_valkey, version, has_json: false, has_bloom: false };
+        let mut target = Target::new();
+        let fence = Fence { restriction: Some(server), ..Fence::new(DatabaseMode::Open, TOKEN + 1) };
+        target.execute(&[internal(EngineCommand::SetFence, &[&encode_fence(fence)])]);
+        let calls =
+            [call(&words("INCREX n")), call(&words("DELEX n")), call(&[b"FUNCTION", b"LOAD", library])];
+        let replies = calls.map(|call| target.execute(&[call]).contains("until the migration is finished"));
+        assert_eq!(replies, refused, "{server}");
+    }
+}

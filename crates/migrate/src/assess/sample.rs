@@ -12,7 +12,7 @@ use meridian_engine::Plain;
 use meridian_resp::Value;
 use meridian_topology::{Slot, slot_of};
 use meridian_transfer::{
-    SearchIndexes,
+    SearchIndexes, key_weight,
     server::{Fetched, PageScan, ValueReader, contents},
 };
 
@@ -58,6 +58,8 @@ pub(super) struct Sample {
     placement: Footprint,
     /// The bytes of the strings that compressed bitmaps become.
     bitmaps: BTreeMap<Slot, u64>,
+    /// The bytes of the plain hashes that those with templates become, among the values that were read.
+    template_bytes: u64,
     /// Whether a scan has ended before its last key.
     is_partial: bool,
     /// The number of keys whose values were read, their bytes, and the time that this took.
@@ -136,7 +138,8 @@ impl Sample {
     }
 
     fn add_value(&mut self, kind: &str, name: &[u8], key: Fetched) {
-        self.read += 1;
+        // All bitmaps are read, so they are no sample.
+        self.read += u64::from(kind != BITMAP);
         let tally = self.types.entry(kind.to_owned()).or_default();
         let reason = match key {
             Ok(None) => return,
@@ -148,10 +151,14 @@ impl Sample {
             Ok(Some(key)) => match Plain::decode(&key.payload) {
                 Err(reason) => reason.to_string(),
                 Ok(value) => {
+                    tally.is_held = true;
                     if let (BITMAP, Plain::Text(text)) = (kind, value) {
                         *self.bitmaps.entry(slot_of(name)).or_default() += text.len() as u64;
+                        return;
                     }
-                    tally.is_held = true;
+                    if Plain::is_compressed(&key.payload) {
+                        self.template_bytes += key_weight(name, &key.payload);
+                    }
                     self.bytes += (key.name.len() + key.payload.len()) as u64;
                     return;
                 }
@@ -164,8 +171,10 @@ impl Sample {
         self.types.values().map(|tally| tally.keys).sum()
     }
 
-    /// Spreads bytes over the slots as the keys are, or evenly if only some keys are known. Adds the expanded bitmaps.
+    /// Spreads bytes over the slots as the keys are, or evenly if only some keys are known. Adds the plain values that
+    /// hash templates and compressed bitmaps become.
     pub(super) fn footprint(&self, bytes: u64) -> Footprint {
+        let bytes = bytes + (self.template_bytes as f64 * self.scale()) as u64;
         let mut footprint =
             if self.is_partial { Footprint::even(bytes) } else { self.placement.scaled_to(bytes) };
         for (slot, bytes) in &self.bitmaps {
@@ -176,7 +185,8 @@ impl Sample {
 
     /// Extrapolates from the keys that were read to all.
     fn scale(&self) -> f64 {
-        self.keys as f64 / self.read.max(1) as f64
+        let bitmaps = self.types.get(BITMAP).map_or(0, |tally| tally.keys);
+        self.keys.saturating_sub(bitmaps) as f64 / self.read.max(1) as f64
     }
 
     pub(super) fn estimated_bytes(&self) -> u64 {

@@ -99,7 +99,7 @@ impl RoomGuard {
         })
     }
 
-    /// Checks that the keys of the source fit. If a quick estimate denies that, it reads them until they have filled a node,
+    /// Checks that the keys of the source fit. If a quick estimate cannot confirm that, it reads them until they have filled a node,
     /// and counts only the growth: the target may have most of them from an earlier run.
     ///
     /// # Errors
@@ -110,11 +110,15 @@ impl RoomGuard {
         target: &mut ServerClient,
         selection: KeySelection,
     ) -> Result<(), TransferError> {
-        let estimate = source.quick_footprint()?;
-        let Some((node, Shortage { needed, limit })) = estimate.and_then(|quick| self.shortage(&quick))
-        else {
-            return Ok(());
+        let is_unbounded = source.has_compressed_values()?;
+        let bound = if is_unbounded {
+            None
+        } else {
+            source.quick_footprint()?.and_then(|quick| self.shortage(&quick))
         };
+        if bound.is_none() && !is_unbounded {
+            return Ok(());
+        }
         // A node of a cluster counts only the keys of its own shards.
         let has_keys = !target.slots.is_empty()
             || target.info.as_ref().is_ok_and(|info| key_counts(info).next().is_some());
@@ -131,12 +135,12 @@ impl RoomGuard {
                     meter.count(slot_of(name), key_weight(name, payload), size);
                 }
             }
-            match self.shortage(&meter.footprint()) {
-                None => Ok(()),
-                Some(_) => Err(target.failed(format!(
-                    "the keys do not fit, and nothing was written: with them node {node} needs up to {needed} bytes, but its memory or `maxmemory` is {limit}, of which an import leaves a twentieth free: {ADVICE}"
-                ))),
-            }
+            let Some(so_far) = self.shortage(&meter.footprint()) else { return Ok(()) };
+            let (node, Shortage { needed, limit }) = bound.unwrap_or(so_far);
+            let about = if bound.is_some() { "up to" } else { "at least" };
+            Err(target.failed(format!(
+                "the keys do not fit, and nothing was written: with them node {node} needs {about} {needed} bytes, but its memory or `maxmemory` is {limit}, of which an import leaves a twentieth free: {ADVICE}"
+            )))
         })
     }
 

@@ -92,6 +92,21 @@ impl SourceReader {
         Ok(sum.map(Footprint::even))
     }
 
+    /// Whether a server has hash templates or compressed bitmaps, for which [`SourceReader::quick_footprint`] is too low.
+    pub(super) fn has_compressed_values(&mut self) -> Result<bool, TransferError> {
+        let SourceReader::Server(server) = self else { return Ok(false) };
+        for node in server.masters() {
+            let info = server.call(0, RoutedRequest::at(&node, &[b"INFO", b"everything"]))?;
+            let info = info.as_str().unwrap_or_default();
+            if info_field(info, "hash_template_keys").is_some_and(|keys| keys != "0")
+                || info.contains("_distrib_bitmaps_sizes:")
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Calls `take` with batches of keys of one numbered database each: of `only`, or of all.
     pub(super) fn each_batch(
         &mut self,

@@ -21,8 +21,6 @@ const COMPRESSION_MARK: u8 = 0xc3;
 /// LZF expands at most 88 times, so a payload up to this length stays within the
 /// [margin](meridian_admin::admission::NODE_CREDIT_DIVISOR) of its request's weight.
 const UNMEASURED_BYTES_MAX: usize = 128;
-/// The first bytes of payloads that may be a compressed bitmap, which expands without a bound: its type, and metadata.
-const BITMAP_STARTS: [u8; 2] = [33, 243];
 /// The initial and the minimum size of pieces, in bytes. Pieces shrink while the target refuses them as too large.
 const PIECE_BYTES_MAX: usize = 512 << 10;
 const PIECE_BYTES_MIN: usize = 128;
@@ -116,8 +114,9 @@ impl ImportWriter {
     /// Meridian reads every encoding, so a payload is decoded only to learn its size.
     fn sends_as_is(&self, payload: &[u8]) -> bool {
         let is_uncompressed = || payload.len() <= RESTORE_BYTES_MAX && !payload.contains(&COMPRESSION_MARK);
-        let may_be_bitmap = payload.first().is_some_and(|start| BITMAP_STARTS.contains(start));
-        self.is_meridian && !may_be_bitmap && (payload.len() <= UNMEASURED_BYTES_MAX || is_uncompressed())
+        self.is_meridian
+            && !Plain::is_compressed(payload)
+            && (payload.len() <= UNMEASURED_BYTES_MAX || is_uncompressed())
     }
 
     /// Sends requests that add data, as far as the nodes have room for them.

@@ -48,7 +48,7 @@ const PER_BACKUP: usize = 40;
 const HASH_SEED: u128 = 11;
 
 /// The commands that are not generated, and why.
-const EXCUSED: [(&str, &str); 13] = [
+const EXCUSED: [(&str, &str); 14] = [
     ("QUERY-INDEX", "the node answers it outside the log"),
     ("OBJECT|IDLETIME", "each replica answers its own access time; scripts call it"),
     ("OBJECT|FREQ", "each replica answers its own counter"),
@@ -59,6 +59,7 @@ const EXCUSED: [(&str, &str); 13] = [
     ("TX-LIST", "it only reads"),
     ("TX-FETCH", "only the leader runs it; programs call it"),
     ("TX-RUN", "only the leader runs it; programs call it"),
+    ("EXEC-IF", "only within a transaction"),
     ("TX-PUT", "only within the TX-PREPARE of a program"),
     ("TX-ANSWER", "only within the TX-PREPARE of a program"),
     ("TX-PUBLISH", "only within the TX-PREPARE of a program"),

@@ -187,8 +187,9 @@ impl Pair {
 fn random_call(random: &mut StdRng, now_ms: u64) -> Call {
     let key = KEYS[random.random_range(0..KEYS.len())];
     let changing: Vec<&str> = CHANGING.lines().filter(|line| !line.starts_with("FLUSH")).collect();
-    // The clock shows the work, whose prices differ between the formats.
-    let bodies: Vec<&str> = BODIES.iter().copied().filter(|body| !body.contains("os.clock")).collect();
+    // The clock shows the work, whose prices differ between the formats, and `server` is newer than the direct one.
+    let is_same = |body: &&str| !body.contains("os.clock") && !body.contains("server.");
+    let bodies: Vec<&str> = BODIES.iter().copied().filter(is_same).collect();
     match random.random_range(0..100) {
         0..12 => texts(&["EVAL", bodies[random.random_range(0..bodies.len())], "1", key, "5"]),
         12..20 => texts(WAITING[random.random_range(0..WAITING.len())]),
@@ -214,11 +215,32 @@ fn random_call(random: &mut StdRng, now_ms: u64) -> Call {
     }
 }
 
+/// Whether a call has an option that [`DIRECT`] refuses.
+fn has_newer_option(call: &Call) -> bool {
+    let has = |option: &str| call.iter().any(|word| word.eq_ignore_ascii_case(option.as_bytes()));
+    match &call[0].to_ascii_uppercase()[..] {
+        b"MOVE" | b"SISMEMBER" => call.len() > 3,
+        b"BITCOUNT" => call.len() == 3,
+        b"HSETEX" | b"INCREX" => has("NX") || has("XX"),
+        name if name.starts_with(b"HEXPIRE") || name.starts_with(b"HPEXPIRE") => {
+            has("XX") && (has("GT") || has("LT"))
+        }
+        name if name.starts_with(b"ZRANGE") || name.starts_with(b"ZREVRANGE") => has("XX"),
+        _ => ["NOSCORES", "BYPOLYGON", "MAXCOUNT", "MAXSIZE"].into_iter().any(has),
+    }
+}
+
 /// A random command, at times in a script.
 fn random_record(random: &mut StdRng, now_ms: u64) -> Vec<u8> {
     loop {
         let mut call = random_call(random, now_ms);
-        if random.random_bool(0.3) {
+        if has_newer_option(&call) {
+            continue;
+        }
+        // A script can call only the commands of its format.
+        let is_newer = record(0, Protocol::Resp2, &call)
+            .is_some_and(|(command, _)| !DIRECT.includes(command.spec().format));
+        if !is_newer && random.random_bool(0.3) {
             call = [texts(&["EVAL", CALLER, "0"]), call].concat();
         }
         let protocol = if random.random() { Protocol::Resp2 } else { Protocol::Resp3 };

@@ -4,6 +4,7 @@
 //! entries before format 5 use.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
+use meridian_topology::{Feature, Format};
 
 use super::Terms;
 use crate::family::integer;
@@ -17,6 +18,7 @@ pub(crate) fn in_order<'a>(
     args: Args<'a>,
     command: EngineCommand,
     terms: Terms,
+    format: Format,
     reply: &ReplyWriter<'_>,
 ) -> Result<Vec<&'a [u8]>, ReplyError> {
     if reply.is_legacy() {
@@ -24,10 +26,11 @@ pub(crate) fn in_order<'a>(
     }
     let gets = command == EngineCommand::Hgetex;
     let sets = matches!(command, EngineCommand::Hsetex | EngineCommand::Saddex);
+    let is_as_valkey = terms.keyword == b"FIELDS" && format.has(Feature::Redis812);
     let mut options = Vec::with_capacity(args.len());
     let mut fields = None;
     let mut rest = args.as_slice();
-    let mut condition = None;
+    let mut conditions = [false; CONDITIONS.len()];
     let mut has_expiry = false;
     while let [option, ..] = rest {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
@@ -49,10 +52,16 @@ pub(crate) fn in_order<'a>(
                 integer(time)?;
             }
             split
-        } else if sets && terms.conditions.into_iter().any(is) {
+        } else if sets && (terms.conditions.into_iter().any(is) || is_as_valkey && (is(b"NX") || is(b"XX"))) {
             rest.split_at(1)
-        } else if !gets && !sets && CONDITIONS.into_iter().any(is) {
-            if !is(condition.get_or_insert(*option)) {
+        } else if !gets
+            && !sets
+            && let Some(at) = CONDITIONS.into_iter().position(is)
+        {
+            conditions[at] = true;
+            let [nx, xx, gt, lt] = conditions.map(u8::from);
+            let is_allowed_pair = is_as_valkey && [nx, xx, gt + lt] == [0, 1, 1];
+            if nx + xx + gt + lt > 1 && !is_allowed_pair {
                 return Err(ReplyError::FIELDS_CONDITIONS);
             }
             (&[][..], &rest[1..])
@@ -62,7 +71,9 @@ pub(crate) fn in_order<'a>(
         options.extend(words);
         rest = after;
     }
-    options.extend(condition);
+    options.extend(
+        CONDITIONS.into_iter().zip(conditions).filter_map(|(name, is_given)| is_given.then_some(name)),
+    );
     options.extend(fields.ok_or(terms.keyword_absent)?);
     Ok(options)
 }

@@ -1,6 +1,7 @@
 //! Commands that read or set hash fields and also delete them or change their expiry: HGETDEL, HGETEX, HSETEX.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
+use meridian_topology::{Feature, Format};
 
 use super::{exists, expected_fields, expire::afford_rewrite, record::record_fields};
 use crate::{
@@ -62,7 +63,7 @@ pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let key = writer.key(&args[0]);
     let now_ms = writer.expired_ms();
     exists(writer, key)?;
-    let ordered = in_order(args.from(1), EngineCommand::Hgetex, Hash::TERMS, reply)?;
+    let ordered = in_order(args.from(1), EngineCommand::Hgetex, Hash::TERMS, writer.format(), reply)?;
     let args = Args::new(&ordered);
     let (expiry, rest) = match args.as_slice() {
         [option, ..] if option.eq_ignore_ascii_case(b"PERSIST") => (Some(None), args.from(1)),
@@ -124,13 +125,16 @@ struct SetOptions<'a> {
     /// FNX: set the fields only if none of them exists. `only_old` is FXX: only if all of them exist.
     only_new: bool,
     only_old: bool,
+    /// XX or NX: whether the key must exist or be absent.
+    key_exists: Option<bool>,
     expiry: FieldExpiry,
     pairs: &'a [[&'a [u8]; 2]],
 }
 
 impl<'a> SetOptions<'a> {
-    fn read(args: Args<'a>, now: ShardTime) -> Result<SetOptions<'a>, ReplyError> {
+    fn read(args: Args<'a>, now: ShardTime, format: Format) -> Result<SetOptions<'a>, ReplyError> {
         let mut condition = None;
+        let mut key_exists = None;
         let mut expiry = None;
         let mut rest = args.as_slice();
         loop {
@@ -143,6 +147,12 @@ impl<'a> SetOptions<'a> {
                 after if is(b"FNX") || is(b"FXX") => {
                     if condition.replace(is(b"FNX")).is_some() {
                         return Err(ReplyError::HSETEX_CONDITIONS);
+                    }
+                    after
+                }
+                after if (is(b"NX") || is(b"XX")) && format.has(Feature::Redis812) => {
+                    if key_exists.replace(is(b"XX")) == Some(is(b"NX")) {
+                        return Err(ReplyError::SYNTAX);
                     }
                     after
                 }
@@ -159,7 +169,7 @@ impl<'a> SetOptions<'a> {
                     let expiry = expiry.unwrap_or(FieldExpiry::Clear);
                     let only_new = condition == Some(true);
                     let only_old = condition == Some(false);
-                    return Ok(SetOptions { only_new, only_old, expiry, pairs });
+                    return Ok(SetOptions { only_new, only_old, key_exists, expiry, pairs });
                 }
                 [] if is(b"FIELDS") => return Err(ReplyError::wrong_arity(EngineCommand::Hsetex.spec())),
                 _ => return Err(ReplyError::unknown_argument(option)),
@@ -183,8 +193,8 @@ impl<'a> SetOptions<'a> {
 pub(crate) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let key = writer.key(&args[0]);
     let now_ms = writer.expired_ms();
-    let ordered = in_order(args.from(1), EngineCommand::Hsetex, Hash::TERMS, reply)?;
-    let options = SetOptions::read(Args::new(&ordered), writer.time())?;
+    let ordered = in_order(args.from(1), EngineCommand::Hsetex, Hash::TERMS, writer.format(), reply)?;
+    let options = SetOptions::read(Args::new(&ordered), writer.time(), writer.format())?;
     if !conditions_hold(writer, key, &options)? {
         reply.integer(0);
         return Ok(());
@@ -224,6 +234,7 @@ fn conditions_hold(
     let now_ms = writer.expired_ms();
     let hash = writer.collection::<Hash>(key)?;
     let has = |[name, _]: &[&[u8]; 2]| hash.as_deref().is_some_and(|hash| hash.get(name, now_ms).is_some());
-    Ok(!(options.only_new && options.pairs.iter().any(has)
+    Ok(!(options.key_exists == Some(hash.is_none())
+        || options.only_new && options.pairs.iter().any(has)
         || options.only_old && !options.pairs.iter().all(has)))
 }

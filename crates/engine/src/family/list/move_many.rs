@@ -120,7 +120,13 @@ impl<'a> ListMove<'a> {
             // The push comes first, so that the list is never empty in between.
             writer.record(source, |form| match self.from == self.to {
                 false => record_pop(form.command(push).args(texts.iter().copied()), self.from, count),
-                true if self.is_one_by_one && count > 1 => form.fall_back_to_value(),
+                // The elements at that end change places.
+                true if self.is_one_by_one && count > 1 => {
+                    for (text, depth) in texts.iter().rev().zip(0_i64..) {
+                        let index = if self.to == End::Front { depth } else { -1 - depth };
+                        form.command(EngineCommand::Lset).number(index).arg(text);
+                    }
+                }
                 true => {}
             });
         } else {

@@ -83,16 +83,7 @@ fn store(
     let target = writer.key(&args[0]);
     let result = writer.reading(|reader| {
         let sets = sets(reader, args.from(1))?;
-        Ok::<_, ReplyError>(if operation == SetOperation::Union {
-            union(reader, &sets, 0)
-        } else {
-            let mut result = Set::default();
-            walk(reader, &sets, operation, |member| {
-                result.add(member, reader.settings());
-                true
-            });
-            result
-        })
+        Ok::<_, ReplyError>(with_expiries(reader, &sets, operation))
     })?;
     let length = result.len(0);
     writer.meter().grow(result.amount().stored_bytes())?;
@@ -107,6 +98,36 @@ fn store(
     }
     reply.integer(length as i64);
     Ok(())
+}
+
+/// The result to store. Of its expiries in the sources, a member gets the latest in a union, and otherwise the earliest. A
+/// source in which it has none does not count, as in Redis.
+fn with_expiries(reader: &Reader<'_>, sets: &[Option<Cow<'_, Set>>], operation: SetOperation) -> Set {
+    let (at_ms, settings) = (reader.entry_ms(), reader.settings());
+    let expiring: Vec<&Set> =
+        sets.iter().flatten().map(|set| &**set).filter(|set| set.expiring().is_some()).collect();
+    if operation == SetOperation::Union {
+        let mut result = union(reader, sets, 0);
+        for set in expiring {
+            for member in set.members(at_ms) {
+                let expiry = set.expiry_of(&member, at_ms).flatten();
+                if expiry > result.expiry_of(&member, 0).flatten() {
+                    result.set_expiry(&member, expiry, settings);
+                }
+            }
+        }
+        return result;
+    }
+    let mut result = Set::default();
+    walk(reader, sets, operation, |member| {
+        result.add(member, settings);
+        let earliest = expiring.iter().filter_map(|set| set.expiry_of(member, at_ms).flatten()).min();
+        if earliest.is_some() {
+            result.set_expiry(member, earliest, settings);
+        }
+        true
+    });
+    result
 }
 
 pub(crate) fn sintercard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

@@ -125,7 +125,7 @@ impl<'a> SaddexOptions<'a> {
 }
 
 pub(crate) fn saddex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let ordered = in_order(args.from(1), EngineCommand::Saddex, Set::TERMS, reply)?;
+    let ordered = in_order(args.from(1), EngineCommand::Saddex, Set::TERMS, writer.format(), reply)?;
     let SaddexOptions { must_exist, expiry, members } = SaddexOptions::read(&ordered, writer.time())?;
     let key = writer.key(&args[0]);
     let now_ms = writer.expired_ms();

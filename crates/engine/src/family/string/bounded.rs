@@ -6,6 +6,7 @@ use meridian_command::{
     Args, EngineCommand, ReplyError, ReplyWriter,
     number::{Extended, parse_i64},
 };
+use meridian_topology::{Feature, Format};
 
 use super::{expiry::Unit, increment::string_with_expiry};
 use crate::{
@@ -125,10 +126,12 @@ struct BoundedOptions<'a> {
     persists: bool,
     /// ENX: set the expiry only if the key has none.
     keeps_expiry: bool,
+    /// XX or NX: whether the key must exist or be absent.
+    key_exists: Option<bool>,
 }
 
 impl<'a> BoundedOptions<'a> {
-    fn read(args: Args<'a>) -> Result<BoundedOptions<'a>, ReplyError> {
+    fn read(args: Args<'a>, format: Format) -> Result<BoundedOptions<'a>, ReplyError> {
         let mut options = BoundedOptions::default();
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
@@ -147,6 +150,11 @@ impl<'a> BoundedOptions<'a> {
                 options.keeps_expiry = true;
             } else if is(b"PERSIST") && may_expire && !options.keeps_expiry {
                 options.persists = true;
+            } else if (is(b"NX") || is(b"XX"))
+                && options.key_exists != Some(is(b"NX"))
+                && format.has(Feature::Redis812)
+            {
+                options.key_exists = Some(is(b"XX"));
             } else if may_expire && let Some(unit) = Unit::of(option) {
                 options.expiry = Some((unit, value()?));
             } else {
@@ -177,7 +185,7 @@ impl<'a> BoundedOptions<'a> {
 }
 
 pub(crate) fn increx(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = BoundedOptions::read(args.from(1))?;
+    let options = BoundedOptions::read(args.from(1), writer.format())?;
     let add = if options.is_float { add::<Extended> } else { add::<i64> };
     add(writer, &args[0], &options, reply)
 }
@@ -197,15 +205,17 @@ fn add<N: Number>(
     }
     let at_ms =
         options.expiry.map(|(unit, text)| unit.at_ms(text, time, EngineCommand::Increx)).transpose()?;
-    let (old, expiry) = string_with_expiry(writer, key)?.unwrap_or((b"0", None));
+    let found = string_with_expiry(writer, key)?;
+    let is_prevented = options.key_exists == Some(found.is_none());
+    let (old, expiry) = found.unwrap_or((b"0", None));
     pay_floats(meter, [old])?;
     let old = N::parse(old).ok_or(N::NO_VALUE)?;
     if old.is_infinite() {
         return Err(ReplyError::INCREX_VALUE_INFINITE);
     }
     let new = match old.plus(increment) {
-        Some(sum) if sum.order(lower).is_ge() && sum.order(upper).is_le() => sum,
-        _ if !options.saturates => {
+        Some(sum) if !is_prevented && sum.order(lower).is_ge() && sum.order(upper).is_le() => sum,
+        _ if is_prevented || !options.saturates => {
             reply.array(2);
             old.reply(reply);
             N::of(0).reply(reply);

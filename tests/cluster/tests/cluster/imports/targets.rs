@@ -89,6 +89,21 @@ fn limits_of_the_target_only_slow_an_import_down() -> Result<()> {
 }
 
 #[test]
+fn a_file_for_redis_lacks_the_libraries_that_would_stop_its_start() -> Result<()> {
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let library = "#!lua name=shop\nserver.register_function('f', function() end)";
+    dev.client()?.call(&["FUNCTION", "LOAD", library])?;
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("back.rdb");
+    for (consumer, code, text) in [("redis-8.12", 1, "name=shop"), ("valkey-9", 0, "exported")] {
+        let path = file.to_str().context("a path")?;
+        expect(&["export", "--address", dev.node_address()?, path, "--for", consumer], code, text)?;
+        ensure!(String::from_utf8_lossy(&std::fs::read(&file)?).contains("name=shop") == (code == 0));
+    }
+    Ok(())
+}
+
+#[test]
 fn export_to_real_servers_copies_supported_keys_and_lists_the_rest() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;
     let mut client = dev.client()?;
@@ -107,6 +122,7 @@ fn export_to_real_servers_copies_supported_keys_and_lists_the_rest() -> Result<(
         let (name, taken): (&str, &[&str]) = match () {
             () if info.contains("valkey_version:9") => ("valkey-9", &["expiring"]),
             () if info.contains("redis_version:8.8") => ("redis-8.8", &["expiring", "produced", "array"]),
+            () if info.contains("redis_version:8.12") => ("redis-8.12", &["expiring", "produced", "array"]),
             () if info.contains("redis_version:7.0") => ("redis-7.0", &[]),
             () => continue,
         };

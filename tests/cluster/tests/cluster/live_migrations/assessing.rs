@@ -1,7 +1,9 @@
 //! `assess` names what would stop a migration, and a key that meridian cannot hold stops no other.
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
-use meridian_testkit::{RedisServer, Setup};
+use meridian_testkit::{RedisServer, Setup, Value, binary};
 
 use super::rig::{Migration, await_value, old_server};
 
@@ -29,6 +31,42 @@ fn data_that_the_nodes_cannot_hold_is_a_problem() -> Result<()> {
         ensure!(altered.status.success(), "{}", String::from_utf8_lossy(&altered.stderr));
         migration.expect(&format!("start {url} --db shop"), 2, "refuses commands that cross them").map(drop)
     });
+    Ok(())
+}
+
+#[test]
+fn compressed_values_count_with_their_plain_size() -> Result<()> {
+    let names: Vec<String> = (0..40).map(|field| format!("the_long_name_of_an_attribute_{field}")).collect();
+    for program in RedisServer::programs().iter().skip(1) {
+        let Some((server, mut source)) = old_server(program, &[])? else { continue };
+        if source.call(&[&["HIMPORT", "PREPARE", "user"].map(String::from), &names[..]].concat()).is_err() {
+            continue;
+        }
+        let user = |id| format!("HIMPORT SET u{id} user{}", " 1".repeat(names.len()));
+        let templates: Vec<String> = (0..25_000).map(user).collect();
+        let bitmaps =
+            ["CONFIG SET bitmap-default-roaring yes", "DEBUG POPULATE 20000", "SETBIT b 240000000 1"];
+        let url = format!("redis://{}", server.address());
+        Setup::new(1).run(|cluster| {
+            let migration = Migration::new(cluster, 0, &url, &[])?;
+            let mut admin = cluster.client(0)?;
+            admin.call(&["CONFIG", "SET", "maxmemory", "24mb"])?;
+            for lines in [templates, bitmaps.map(String::from).into()] {
+                source.call(&["FLUSHALL"])?;
+                source
+                    .pipeline(&lines.iter().map(|line| line.split(' ').collect()).collect::<Vec<Vec<_>>>())?;
+                migration.expect(&format!("assess {url} --db shop"), 1, "`maxmemory` is 25165824")?;
+                let target = format!("redis://{}", cluster.client_addresses()[0]);
+                let import = Command::new(binary()?).args(["import", &url, "--to", &target]).output()?;
+                let said = String::from_utf8_lossy(&import.stderr);
+                ensure!(
+                    said.contains("nothing was written") && admin.call(&["DBSIZE"])? == Value::Integer(0),
+                    "{said}"
+                );
+            }
+            Ok(())
+        });
+    }
     Ok(())
 }
 

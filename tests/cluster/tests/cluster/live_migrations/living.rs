@@ -64,10 +64,17 @@ fn a_source_that_restarts_empty_does_not_empty_its_copy_unasked() -> Result<()> 
 #[test]
 fn an_atomic_slot_migration_leads_to_a_new_copy() -> Result<()> {
     for program in RedisServer::programs().iter().skip(1) {
+        let Some((_server, mut probe)) = old_server(program, &[])? else { return Ok(()) };
+        // Redis 8.12 wants TLS on the bus, also on loopback.
+        let setting = probe.call(&["CONFIG", "GET", "cluster-bus-port-protected-mode"])?;
+        let protects_bus = setting.as_array().is_some_and(|pair| !pair.is_empty());
         let mut masters = Vec::new();
         for range in [["0", "7999"], ["8000", "16383"]] {
             // Each server has an IP address of its own.
-            let arguments = ["--cluster-enabled", "yes", "--cluster-port", "7100"];
+            let mut arguments = vec!["--cluster-enabled", "yes", "--cluster-port", "7100"];
+            if protects_bus {
+                arguments.extend(["--cluster-bus-port-protected-mode", "no"]);
+            }
             let Some((server, mut client)) = old_server(program, &arguments)? else { return Ok(()) };
             client.call(&["CLUSTER", "ADDSLOTSRANGE", range[0], range[1]])?;
             client.call(&["CONFIG", "SET", "cluster-announce-ip", &server.address().ip().to_string()])?;

@@ -25,9 +25,11 @@ RPUSH l | # |, LPUSH l | # |, RPUSHX l | # |, LPUSHX l | # |, LMPOP 10000 | l | 
 BLMPOP 0 10000 | l | RIGHT COUNT 9000, RPUSH few 1, SORT few | GET m% | STORE sorted
 SADD s | # s# |, SREM s | # |, SADD t 1 s1, SINTERSTORE s1 | t |, SUNIONSTORE s2 s | t |, SDIFFSTORE s3 t | none |
 SADDEX u EX 9000 MEMBERS 10000 | # |, SPERSIST u MEMBERS 10000 | # |, SEXPIRE u 9000 MEMBERS 10000 | # |
+SPEXPIRE u 9000000 MEMBERS 10000 | # |, SEXPIREAT u 5000000000 MEMBERS 10000 | # |, SPEXPIREAT u 5000000000001 MEMBERS 10000 | # |
+BITROAROP OR bits2 | m% |, HIMPORT PREPARE wide | f# |, HIMPORT SET imported wide | # |
 ZADD z | # a# # b# |, ZREM z | a# |, ZADD y 1 a, ZUNIONSTORE z1 10001 z | y |, ZINTERSTORE z2 10000 | y |
 ZDIFFSTORE z3 10001 y | none |, ZMPOP 10000 | z | MIN COUNT 9000, BZPOPMIN | z | 0, BZPOPMAX | z | 0
-BZMPOP 0 10000 | z | MAX COUNT 9, GEOADD g | 1.# 2.# p# |
+BZMPOP 0 10000 | z | MAX COUNT 9, ZMOVEMEMBER z1 z4 MEMBERS 10000 | b# |, GEOADD g | 1.# 2.# p# |
 HSET h | a# # b# # |, HMSET h | c# # |, HDEL h | b# |, HGETDEL h FIELDS 10000 | c# |, HEXPIRE h 9000 FIELDS 10000 | a# |
 HPERSIST h FIELDS 10000 | a# |, HPEXPIRE h 9000000 FIELDS 10000 | a# |, HEXPIREAT h 5000000000 FIELDS 10000 | a# |
 HPEXPIREAT h 5000000000001 FIELDS 10000 | a# |, HGETEX h EX 9000 FIELDS 10000 | a# |, HSETEX i EX 9000 FIELDS 10000 | f# # |
@@ -64,7 +66,10 @@ fn every_writing_command_that_repeats_arguments_has_a_wide_call() {
     let wanted = specs.filter(|spec| {
         spec.is_write() && spec.group != meridian_command::Group::Scripting && repeats(spec.docs.args)
     });
-    let missing: Vec<&str> = wanted.map(|spec| spec.name).filter(|name| !called.contains(*name)).collect();
+    let missing: Vec<&str> = wanted
+        .filter_map(|spec| spec.name.split('|').next())
+        .filter(|name| !called.contains(*name))
+        .collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
 
