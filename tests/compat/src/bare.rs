@@ -56,7 +56,8 @@ impl Bare {
             }
         };
         let record = BareEngine::record(command, self.protocol, self.db_index, &call[name_len..]);
-        let reply = if command.spec().is_write() || !self.read_outside {
+        // An engine learns the format from its first entry.
+        let reply = if command.spec().is_write() || !self.read_outside || self.entries.is_empty() {
             self.apply(&record)
         } else {
             self.read(&record)

@@ -153,7 +153,7 @@ pub(super) fn put_item(out: &mut Vec<u8>, key: &[u8], payload: &[u8], expires_at
     }
     let value = &payload[..payload.len() - FOOTER];
     let (kind, value) =
-        read::without_metadata(value).ok().filter(|value| !value.is_empty()).unwrap_or(value).split_at(1);
+        without_metadata(value).ok().filter(|value| !value.is_empty()).unwrap_or(value).split_at(1);
     out.extend_from_slice(kind);
     put_text(out, key);
     out.extend_from_slice(value);

@@ -33,10 +33,10 @@ const READ_SLICE: Duration = Duration::from_millis(50);
 const RETRY_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
 /// The streams whose groups are remembered for the cutover.
 const CLAIMED_MAX: usize = 10_000;
-/// Commands that a master sends by itself, for example when keys and fields expire. Redis 6.2 also sends the scripts that
-/// the way back loads.
-const OWN_COMMANDS: [&[u8]; 9] =
-    [b"PING", b"REPLCONF", b"SELECT", b"MULTI", b"EXEC", b"DEL", b"UNLINK", b"HDEL", b"SCRIPT"];
+/// Commands that a master sends by itself, for example when keys, fields and members expire. Redis 6.2 also sends the
+/// scripts that the way back loads.
+const OWN_COMMANDS: [&[u8]; 10] =
+    [b"PING", b"REPLCONF", b"SELECT", b"MULTI", b"EXEC", b"DEL", b"UNLINK", b"HDEL", b"SREM", b"SCRIPT"];
 
 pub(super) struct Applier<'a> {
     pub(super) stream: &'a Stream,

@@ -62,7 +62,7 @@ fn changes_data(command: EngineCommand) -> bool {
 fn may_record_values(command: EngineCommand) -> bool {
     use EngineCommand as C;
     command.spec().name.ends_with("STORE")
-        || matches!(command, C::Copy | C::Move | C::Rename | C::Renamenx | C::RestorePiece)
+        || matches!(command, C::Copy | C::Move | C::Rename | C::Renamenx | C::RestorePiece | C::HimportSet)
         // A new root, and the option FORMAT.
         || matches!(command, C::JsonSet | C::JsonMset | C::JsonMerge | C::JsonArrpop)
         || matches!(command, C::Sort | C::Georadius | C::Georadiusbymember | C::ExecuteAll | C::Eval)

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use meridian_command::{
     EngineCommand, Flags, Limit, Protocol,
     acl::ScriptReport,
+    lookup,
     wire::{self, ExecutionMode},
 };
 use meridian_engine::{
@@ -238,8 +239,7 @@ fn random_record(random: &mut StdRng, now_ms: u64) -> Vec<u8> {
             continue;
         }
         // A script can call only the commands of its format.
-        let is_newer = record(0, Protocol::Resp2, &call)
-            .is_some_and(|(command, _)| !DIRECT.includes(command.spec().format));
+        let is_newer = lookup(&call[0]).is_some_and(|command| !DIRECT.includes(command.spec().format));
         if !is_newer && random.random_bool(0.3) {
             call = [texts(&["EVAL", CALLER, "0"]), call].concat();
         }

@@ -18,7 +18,7 @@ use super::{
 const REPETITIONS: usize = 10_000;
 /// A call of every writing command that repeats arguments. The words between the bars are repeated, with `#` for the number
 /// of the repetition and `%` for its last digit. `*N` makes as many calls instead. A PFMERGE of as many keys
-/// would exceed `command-max-work`.
+/// would exceed `command-max-work`, and a fieldset of HIMPORT the limit of arguments.
 const WIDE: &str = "MSET | m% # |, MSETNX | n% # |, MSETEX 10000 | e% # | EX 9000, BITOP OR bits | m% |, DEL | n% |
 UNLINK | n% |, BITFIELD field | SET u8 # 7 |, PFADD visitors | # |, PFMERGE all-visitors visitors
 RPUSH l | # |, LPUSH l | # |, RPUSHX l | # |, LPUSHX l | # |, LMPOP 10000 | l | LEFT COUNT 9000, BLPOP | l | 0, BRPOP | l | 0
@@ -26,7 +26,7 @@ BLMPOP 0 10000 | l | RIGHT COUNT 9000, RPUSH few 1, SORT few | GET m% | STORE so
 SADD s | # s# |, SREM s | # |, SADD t 1 s1, SINTERSTORE s1 | t |, SUNIONSTORE s2 s | t |, SDIFFSTORE s3 t | none |
 SADDEX u EX 9000 MEMBERS 10000 | # |, SPERSIST u MEMBERS 10000 | # |, SEXPIRE u 9000 MEMBERS 10000 | # |
 SPEXPIRE u 9000000 MEMBERS 10000 | # |, SEXPIREAT u 5000000000 MEMBERS 10000 | # |, SPEXPIREAT u 5000000000001 MEMBERS 10000 | # |
-BITROAROP OR bits2 | m% |, HIMPORT PREPARE wide | f# |, HIMPORT SET imported wide | # |
+BITROAROP OR bits2 | m% |, HIMPORT PREPARE one f, HIMPORT SET imported one 1
 ZADD z | # a# # b# |, ZREM z | a# |, ZADD y 1 a, ZUNIONSTORE z1 10001 z | y |, ZINTERSTORE z2 10000 | y |
 ZDIFFSTORE z3 10001 y | none |, ZMPOP 10000 | z | MIN COUNT 9000, BZPOPMIN | z | 0, BZPOPMAX | z | 0
 BZMPOP 0 10000 | z | MAX COUNT 9, ZMOVEMEMBER z1 z4 MEMBERS 10000 | b# |, GEOADD g | 1.# 2.# p# |
