@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use meridian_command::{
     EngineCommand, Flags, Limit, Protocol,
     acl::ScriptReport,
-    lookup,
     wire::{self, ExecutionMode},
 };
 use meridian_engine::{
@@ -239,7 +238,10 @@ fn random_record(random: &mut StdRng, now_ms: u64) -> Vec<u8> {
             continue;
         }
         // A script can call only the commands of its format.
-        let is_newer = lookup(&call[0]).is_some_and(|command| !DIRECT.includes(command.spec().format));
+        let is_newer = EngineCommand::ALL.iter().map(|command| command.spec()).any(|spec| {
+            let name = spec.name.split('|').next().unwrap_or_default();
+            !DIRECT.includes(spec.format) && call[0].eq_ignore_ascii_case(name.as_bytes())
+        });
         if !is_newer && random.random_bool(0.3) {
             call = [texts(&["EVAL", CALLER, "0"]), call].concat();
         }

@@ -57,9 +57,14 @@ impl Data {
                     if let Plain::Hash(fields) = &mut value {
                         fields.retain(|(.., expiry)| is_live(*expiry));
                     }
+                    if let Plain::ExpiringSet(members) = &mut value {
+                        members.retain(|(_, expiry)| is_live(*expiry));
+                        value = Plain::set_of(std::mem::take(members));
+                    }
                     if have_slot(slots, slot_of(&key))
                         && is_live(expires_at)
                         && value != Plain::Hash(Vec::new())
+                        && value != Plain::Set(Vec::new())
                     {
                         data.keys.insert((selected, key), (value.normalized(), expires_at));
                     }

@@ -78,7 +78,9 @@ impl Server {
                 .iter()
                 .any(|new| word.eq_ignore_ascii_case(new.as_bytes()))
         };
-        self.commands.contains("XIDMPRECORD") || !call.iter().any(is_new)
+        // These have come with their options, also to Valkey.
+        let is_whole = ["XACKDEL", "XDELEX"].iter().any(|name| call[0].eq_ignore_ascii_case(name.as_bytes()));
+        is_whole || self.commands.contains("XIDMPRECORD") || !call.iter().any(is_new)
     }
 
     /// Sends a command that must succeed.
