@@ -18,7 +18,8 @@ fn messages(subscriber: &mut Client, count: usize) -> Result<Vec<String>> {
 #[test]
 fn a_change_of_fields_is_published_on_each_channel() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;
-    let (mut client, mut subscriber) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut subscriber = dev.client()?;
     client.call(&["CONFIG", "SET", "notify-keyspace-events", "hsSTIV"])?;
     subscriber.call(&["PSUBSCRIBE", "__sub*"])?;
     client.call(&["HSET", "user", "name", "a", "age", "7"])?;

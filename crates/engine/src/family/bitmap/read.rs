@@ -77,7 +77,9 @@ pub(crate) fn bitrangeintarray(reader: &Reader<'_>, args: Args<'_>, reply: &mut 
     /// Units of work to find and keep one offset.
     const OFFSET: usize = 8;
     let [start, end] = [integer(&args[1])?, integer(&args[2])?];
-    let (mut unit, mut limit, mut value) = (Unit::Byte, usize::MAX, true);
+    let mut unit = Unit::Byte;
+    let mut limit = usize::MAX;
+    let mut value = true;
     let mut options = args.from(3).iter();
     while let Some(option) = options.next() {
         if option.eq_ignore_ascii_case(b"LIMIT")

@@ -37,7 +37,8 @@ impl<'a> ListMove<'a> {
         now_ms: u64,
     ) -> Result<(ListMove<'a>, u64), ReplyError> {
         let [source, destination, from, to, ref rest @ ..] = *args else { return Err(ReplyError::SYNTAX) };
-        let (from, to) = (end(from)?, end(to)?);
+        let from = end(from)?;
+        let to = end(to)?;
         let (timeout_ms, options) = match rest {
             [timeout, options @ ..] if blocks => (timeout_ms(timeout, now_ms)?, options),
             options => (0, options),

@@ -103,7 +103,8 @@ fn store(
 /// The result to store. Of its expiries in the sources, a member gets the latest in a union, and otherwise the earliest. A
 /// source in which it has none does not count, as in Redis.
 fn with_expiries(reader: &Reader<'_>, sets: &[Option<Cow<'_, Set>>], operation: SetOperation) -> Set {
-    let (at_ms, settings) = (reader.entry_ms(), reader.settings());
+    let at_ms = reader.entry_ms();
+    let settings = reader.settings();
     let expiring: Vec<&Set> =
         sets.iter().flatten().map(|set| &**set).filter(|set| set.expiring().is_some()).collect();
     if operation == SetOperation::Union {

@@ -4,6 +4,7 @@
 //! replies for as long as it calls the same commands. Beyond those it guesses that the key is absent, and is then discarded.
 
 mod moves;
+mod nested_reply;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -65,7 +65,9 @@ impl<'a> Selection<'a> {
 
     /// Parses `[NX|XX] MEMBERS count member…`, in any order.
     fn named(mut rest: &'a [&'a [u8]]) -> Result<Selection<'a>, ReplyError> {
-        let (mut only_new, mut only_old, mut names) = (false, false, None);
+        let mut only_new = false;
+        let mut only_old = false;
+        let mut names = None;
         while let [option, after @ ..] = rest {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
             rest = after;

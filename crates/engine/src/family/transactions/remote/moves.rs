@@ -204,7 +204,7 @@ impl Parts<'_, '_> {
 
 /// The strings and nulls of an array in RESP2.
 fn texts(reply: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
-    meridian_resp::elements(reply).into_iter().flatten().map(bulk)
+    super::nested_reply::elements(reply).into_iter().flatten().map(bulk)
 }
 
 /// Runs LMOVEM and BLMOVEM. `None` for other commands.

@@ -1,9 +1,9 @@
 //! Runs a read of streams with `MAXCOUNT` or `MAXSIZE` one stream at a time, each with what is left of the limits.
 
 use meridian_command::{Protocol, ReplyError, ReplyWriter, number::parse_u64, wire::Record as Call};
-use meridian_resp::elements;
 use meridian_topology::Feature;
 
+use super::nested_reply::elements;
 use crate::{engine::call::nested, family::Outcome, keyspace::Writer};
 
 /// `None` for other commands, and for a read of one stream.
@@ -37,13 +37,12 @@ pub(super) fn one_by_one(
             return Some(Err(error));
         }
         let Some(parts) = elements(&one) else { continue };
-        let parts: Vec<&[u8]> = parts.collect();
         let entries = match call.head.protocol {
-            Protocol::Resp2 => elements(parts[0]).and_then(|mut pair| pair.nth(1)),
+            Protocol::Resp2 => elements(parts[0]).and_then(|pair| pair.get(1).copied()),
             Protocol::Resp3 => parts.get(1).copied(),
         };
         let (taken, bytes) =
-            entries.and_then(|all| Some((elements(all)?.left(), all.len() as u64))).unwrap_or_default();
+            entries.and_then(|all| Some((elements(all)?.len() as u64, all.len() as u64))).unwrap_or_default();
         found.push(parts.concat());
         entries_left = entries_left.saturating_sub(taken);
         bytes_left = bytes_left.saturating_sub(if taken > 0 { bytes } else { 0 });
