@@ -1,7 +1,7 @@
 //! Shows from their counters that nobody else has written to the source or the target during the copy. Every key that meridian
 //! has acknowledged is then still equal on both sides, and need not be read again.
 //!
-//! Whatever the counters cannot tell from a write counts as one: a failover, a reset, a command that meridian does not know.
+//! A failover, a reset of the counters and a command that meridian does not know each count as a write.
 
 use std::collections::BTreeMap;
 

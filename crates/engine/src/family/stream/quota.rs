@@ -6,7 +6,7 @@ use crate::value::stream::StreamEntry;
 const ENTRY_FRAME: usize = 30;
 const TEXT_FRAME: usize = 6;
 
-/// What is left of the limits of one read.
+/// The entries and bytes that an XREAD or XREADGROUP may still return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Quota {
     pub(super) entries: usize,
