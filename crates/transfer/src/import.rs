@@ -368,19 +368,14 @@ impl KeyCopier {
                 Restored::Undecodable(reason) => omissions.key(key.db, &key.name, reason),
             }
         }
-        if !large.is_empty() {
-            // The number of changes that pieces make is not known, so the count ends before them and begins anew.
-            self.check_target()?;
-            for (key, value) in large {
-                match self.writer.write_in_pieces(&mut self.target, db, &key, &value)? {
-                    WriteOutcome::Written => self.counts.written += 1,
-                    WriteOutcome::Exists => self.counts.existing += 1,
-                    WriteOutcome::Refused(reason) => omissions.key(key.db, &key.name, reason),
-                }
-                unverified.extend((!omissions.has(&key)).then_some(key));
+        for (key, value) in large {
+            // The number of changes that pieces make is not known, so another client's write could hide among them.
+            self.expected = None;
+            match self.writer.write_in_pieces(&mut self.target, db, &key, &value)? {
+                WriteOutcome::Written => self.counts.written += 1,
+                WriteOutcome::Exists => self.counts.existing += 1,
+                WriteOutcome::Refused(reason) => omissions.key(key.db, &key.name, reason),
             }
-            self.expected =
-                self.expected.take().map(|before| before.rebased(&mut self.target)).transpose()?.flatten();
         }
         if self.expected.is_some() { self.compare(db, unverified, omissions) } else { Ok(()) }
     }

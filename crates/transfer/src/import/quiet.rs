@@ -101,11 +101,6 @@ impl TargetCounters {
         self.changes += 1;
     }
 
-    /// Takes all changes so far for the import's own. `None` if keys were evicted.
-    pub(super) fn rebased(self, target: &mut ServerClient) -> Result<Option<TargetCounters>, TransferError> {
-        Ok(TargetCounters::read(target)?.filter(|now| now.evicted == self.evicted))
-    }
-
     /// Whether the target has had no other change.
     pub(super) fn is_unchanged(&self, target: &mut ServerClient) -> Result<bool, TransferError> {
         Ok(TargetCounters::read(target)?.as_ref() == Some(self))
