@@ -201,6 +201,8 @@ impl ReplicaFreeze {
             Some("a Redis before 7.0 cannot read meridian's values")
         } else if node.setting("tls-replication")?.is_some_and(|value| value == "yes") {
             Some("it replicates with TLS")
+        } else if node.may_have_compressed_bitmaps()? {
+            Some("it compresses bitmaps, which are strings here, and would fail at their APPEND or SETRANGE")
         } else {
             // The port is invalid, so the command changes nothing even if it is allowed.
             let refusal = node.try_call(&["REPLICAOF", "meridian", "probe"])?.err().unwrap_or_default();

@@ -402,6 +402,12 @@ impl SourceNode {
         Ok(pair.and_then(|pair| Some(pair.as_array()?.get(1)?.as_str()?.to_owned())))
     }
 
+    /// Whether the server has compressed bitmaps, or its next SETBIT creates one.
+    pub(crate) fn may_have_compressed_bitmaps(&mut self) -> Result<bool> {
+        Ok(self.setting("bitmap-default-roaring")?.is_some_and(|value| value == "yes")
+            || self.info("keysizes")?.contains("_distrib_bitmaps_sizes:"))
+    }
+
     /// The end of the server's replication stream.
     pub(crate) fn point(&mut self) -> Result<StreamPoint> {
         let info = self.info("replication")?;

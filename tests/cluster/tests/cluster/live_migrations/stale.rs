@@ -264,3 +264,27 @@ fn a_replica_that_rejects_a_command_goes_on_and_resync_mends_it_once() -> Result
     }
     Ok(())
 }
+
+#[test]
+fn a_compressed_bitmap_that_is_changed_as_a_string_comes_back_as_one() -> Result<()> {
+    for program in RedisServer::programs() {
+        let Some((server, mut source)) = old_server(&program, &[])? else { continue };
+        if source.call(&["CONFIG", "SET", "bitmap-default-roaring", "yes"]).is_err() {
+            continue;
+        }
+        source.call(&["SETBIT", "bits", "1", "1"])?;
+        source.call(&["CONFIG", "SET", "bitmap-default-roaring", "no"])?;
+        Setup::new(1).run(|cluster| {
+            let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+            migration.restart()?;
+            migration.expect("cutover shop --max-pause 1m", 0, "writes paused for")?;
+            let mut client = migration.client()?;
+            client.call(&["APPEND", "bits", "home"])?;
+            client.call(&["SET", "later", "arrived"])?;
+            await_value(&mut source, "later", "arrived")?;
+            migration.expect("rollback shop --max-pause 1m", 0, "the source takes the writes")?;
+            await_value(&mut source, "bits", "@home")
+        });
+    }
+    Ok(())
+}
