@@ -61,7 +61,7 @@ pub use requested::run_attempt;
 pub use restore::{
     KeySource, NodeBytes, Reservations, Restore, RestoreCounts, RestoreOptions, RestoreTask,
     RestoredDatabase, RestoredSettings, RestoredUsers, admit_keys, end_restore, outdated_run_ms,
-    request_hash, restored_earlier,
+    request_hash, restored_earlier, write_credit,
 };
 pub use store::{BackupState, BackupStore, Damage, ListedBackup, RETRY_TIMEOUT_MAX, StoredBackup};
 pub use throttle::ByteThrottle;

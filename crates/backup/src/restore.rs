@@ -29,7 +29,7 @@ use crate::{
 };
 use clock::ClusterClock;
 use memory::{MemoryProbe, Reservation};
-pub use memory::{NodeBytes, Reservations, admit_keys};
+pub use memory::{NodeBytes, Reservations, admit_keys, write_credit};
 pub(crate) use plan::has_lost_shard;
 pub use plan::{RestoreOptions, RestoreTask};
 pub use resume::{end_restore, outdated_run_ms, request_hash, restored_earlier};

@@ -7,6 +7,7 @@ mod sample;
 
 use std::time::{Duration, Instant};
 
+use meridian_admin::admission::Footprint;
 use meridian_client::info_field;
 use meridian_topology::{DatabaseId, DatabaseMode, Feature, ListedDatabase, LiveMethod};
 use meridian_transfer::{
@@ -25,6 +26,7 @@ use crate::{
     way_back::trial::try_commands,
 };
 use commands::CommandCounts;
+use memory::Shortage;
 use sample::Sample;
 
 /// The write rate is measured over at least this time.
@@ -90,9 +92,7 @@ pub fn assess(
     let listed = cluster.runtime.block_on(Box::pin(cluster.admin.database(name)))?;
     let source = Source::open(access, Vec::new())?;
     let method = if scans { LiveMethod::Scan } else { source.method()? };
-    let servers = source.servers()?;
-    let mut nodes =
-        servers.iter().map(|server| source.master_of(&server.address)).collect::<Result<Vec<_>>>()?;
+    let mut nodes = masters(&source)?;
     let begun = Instant::now();
     let before = CommandCounts::read(&mut nodes)?;
     std::thread::sleep(RATE_INTERVAL);
@@ -110,7 +110,8 @@ pub fn assess(
     warnings.extend(sample.caveat());
     blocking.extend(libraries::refused(&source)?);
     let footprint = sample.footprint(bytes / 100 * MEMORY_PERCENT);
-    blocking.extend(memory::shortage(cluster, &listed, &footprint, &mut warnings)?);
+    let shortage = memory::shortage(cluster, &listed, &footprint, &mut warnings)?;
+    blocking.extend(shortage.map(|(Shortage::Quota(line) | Shortage::Node(line))| line));
     for Obstacle { blocks, text } in counts.lacking(&mut nodes[0], method != LiveMethod::Scan)? {
         (if blocks { &mut blocking } else { &mut warnings }).push(text);
     }
@@ -183,6 +184,26 @@ pub(crate) fn blockers(
     let slots = client.slots.clone();
     found.extend(check_slots_at_rest(&mut client, &slots).err().map(|error| error.to_string()));
     Ok(found)
+}
+
+/// Why the data does not fit the nodes, as far as the source's memory shows that without a scan of its keys. A full quota
+/// harms no other database, so it only makes the migration wait.
+pub(crate) fn node_shortage(
+    cluster: &TargetCluster,
+    listed: &ListedDatabase,
+    source: &Source,
+) -> Result<Option<String>> {
+    let Some(bytes) = data_bytes(&mut masters(source)?)? else { return Ok(None) };
+    let footprint = Footprint::even(bytes / 100 * MEMORY_PERCENT);
+    // The runner warns of the same nodes at its first write.
+    match memory::shortage(cluster, listed, &footprint, &mut Vec::new())? {
+        Some(Shortage::Node(line)) => Ok(Some(line)),
+        Some(Shortage::Quota(_)) | None => Ok(None),
+    }
+}
+
+fn masters(source: &Source) -> Result<Vec<SourceNode>> {
+    source.servers()?.iter().map(|server| source.master_of(&server.address)).collect()
 }
 
 /// Whether the database refuses commands over several shards that the source executes.

@@ -16,6 +16,7 @@ mod freeze;
 mod loss;
 mod psync;
 mod record;
+mod room;
 mod runner;
 mod scan;
 mod settle;

@@ -33,6 +33,7 @@ use crate::{
     error::{MigrateError, Result},
     folder::{Folder, remove_folder},
     record::Record,
+    room::RoomGuard,
     source::{Source, SourceServer, StreamPoint, check_link, servers_of},
     target::CORRECTIONS,
     worker::{Problem, Workers, wait_until},
@@ -64,6 +65,7 @@ struct Stream {
     is_shutting_down: AtomicBool,
     /// Shared by all streams.
     written: WrittenKeys,
+    room: Arc<RoomGuard>,
     link_problem: Problem,
     apply_problem: Problem,
 }
@@ -116,6 +118,7 @@ impl Streams {
             written: WrittenKeys::default(),
             workers: Workers::default(),
         };
+        let room = Arc::new(RoomGuard::new(cluster, record.database(), &guard.reporter));
         for (index, LiveStream { slots, .. }) in (0..).zip(recorded) {
             let path = folder.stream(index.into());
             let Some(server) = servers.iter().find(|server| server.slots == slots) else {
@@ -147,6 +150,7 @@ impl Streams {
                 is_displaced: AtomicBool::new(false),
                 is_shutting_down: AtomicBool::new(false),
                 written: streams.written.clone(),
+                room: Arc::clone(&room),
                 link_problem: Problem::default(),
                 apply_problem: Problem::default(),
             });

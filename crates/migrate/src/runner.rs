@@ -246,6 +246,7 @@ impl Runner {
                     &source,
                     self.options.rescan,
                     self.options.resyncs,
+                    &self.reporter,
                 )?),
                 LiveMethod::Psync | LiveMethod::Cluster => {
                     let folder = &self.session.folder;

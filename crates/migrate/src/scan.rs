@@ -22,11 +22,12 @@ use meridian_transfer::{Difference, FollowTarget, FollowWriter, server::ValueRea
 use parking_lot::Mutex;
 
 use crate::{
-    TargetCluster,
+    MigrateReporter, TargetCluster,
     compare::{DifferingKey, KeyPair, KeySet, KeyWalk, Progress, Sides, each_page_of, key_count},
     error::{MigrateError, Result},
     loss::{check_no_loss, run_ids},
     record::Record,
+    room::{RoomGuard, item_weight},
     source::{PATIENCE, Source},
     target::{DB_INDEX_COUNT, TargetKeys, restore_key},
     way_back::is_bookkeeping_key,
@@ -51,6 +52,7 @@ struct Shared {
     source: Source,
     cluster: TargetCluster,
     target: TargetKeys,
+    room: RoomGuard,
     /// Held from the read of a key to its write, so that an older value never replaces a newer one.
     copier: Mutex<Copier>,
     hints: Mutex<KeySet>,
@@ -124,6 +126,7 @@ impl Scanner {
         source: &Source,
         interval: Option<Duration>,
         resyncs: bool,
+        reporter: &MigrateReporter,
     ) -> Result<Scanner> {
         let cluster = &record.cluster;
         let database = record.database();
@@ -141,6 +144,7 @@ impl Scanner {
             source: source.clone(),
             cluster: cluster.clone(),
             target,
+            room: RoomGuard::new(cluster, database, reporter),
             hints: Mutex::default(),
             resting: Mutex::default(),
             is_held: AtomicBool::new(false),
@@ -337,12 +341,31 @@ impl Shared {
                         copier.writer.push(&[b"UNLINK", &name], 0)?;
                     }
                     (_, Ok(Some(key))) => {
-                        copier.writer.restore(&RdbItem::Database(db))?;
-                        restore_key(key)?.iter().try_for_each(|item| copier.writer.restore(item))?;
+                        self.restore(&mut copier.writer, db, &restore_key(key)?, check)?;
                     }
                 }
             }
         }
+    }
+
+    /// Buffers the items of one key, once the nodes have room for all of them.
+    fn restore(
+        &self,
+        writer: &mut FollowWriter,
+        db: u64,
+        items: &[RdbItem],
+        check: &dyn Fn() -> Result<()>,
+    ) -> Result<()> {
+        let weight = items.iter().map(item_weight).sum();
+        if !self.room.spend(weight) {
+            self.commit(writer, check)?;
+            self.room.renew(weight, &self.problem, &self.impatient(check))?;
+        }
+        writer.restore(&RdbItem::Database(db))?;
+        for item in items {
+            writer.restore(item)?;
+        }
+        Ok(())
     }
 
     fn copy_functions(&self, check: &dyn Fn() -> Result<()>) -> Result<()> {
@@ -356,16 +379,22 @@ impl Shared {
         self.commit(writer, check)
     }
 
-    /// Fails once the shards have taken no writes for [`PATIENCE`], because the source may be frozen meanwhile.
     fn commit(&self, writer: &mut FollowWriter, check: &dyn Fn() -> Result<()>) -> Result<()> {
+        self.cluster.commit(writer, &self.problem, &self.impatient(check))
+    }
+
+    /// Makes `check` fail after [`PATIENCE`] too, because the source may be frozen while the shards take no writes.
+    fn impatient(&self, check: &dyn Fn() -> Result<()>) -> impl Fn() -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
-        self.cluster.commit(writer, &self.problem, &|| match Instant::now() < deadline {
-            true => check(),
-            false => Err(MigrateError::server(
+        move || {
+            if Instant::now() < deadline {
+                return check();
+            }
+            Err(MigrateError::server(
                 "meridian",
                 self.problem.get().as_deref().unwrap_or("it does not answer"),
-            )),
-        })
+            ))
+        }
     }
 
     /// Collects the keys that one server's events name. Ends if the server refuses the subscription.

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use meridian_admin::ClusterClient;
+use meridian_backup::BackupCluster;
 use meridian_client::{RoutedRequest, TimedReply, Words};
 use meridian_engine::RdbItem;
 use meridian_resp::{RequestLimits, RequestParser, Value};
@@ -43,6 +44,11 @@ pub struct TargetCluster {
 }
 
 impl TargetCluster {
+    /// The same clients, for the admission of a restore.
+    pub(crate) fn backup_clients(&self) -> BackupCluster {
+        BackupCluster { router: Arc::clone(&self.router), admin: self.admin.clone() }
+    }
+
     /// Runs a future for at most `limit`.
     pub(crate) fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
         self.runtime.block_on(async { tokio::time::timeout(limit, Box::pin(work)).await.ok() })

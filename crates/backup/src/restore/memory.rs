@@ -119,6 +119,25 @@ pub async fn admit_keys(
     reading.admit(&map, id, demand, &NodeBytes::new()).map(drop)
 }
 
+/// Reads the nodes of a database, and returns the weight that may be written into it after an item of `weight`. Calls that share
+/// `reservations` wait only once for a node that does not answer.
+///
+/// # Errors
+/// [`BackupError::NodeTooSmall`] if the writer must stop before that item, [`BackupError::TooLarge`] if an open database would
+/// evict, or [`BackupError::DatabaseDropped`].
+#[meridian_rt::boxed]
+pub async fn write_credit(
+    cluster: &BackupCluster,
+    id: DatabaseId,
+    weight: u64,
+    reservations: &Reservations,
+    reporter: &BackupReporter,
+) -> Result<u64, BackupError> {
+    let map = cluster.router.map();
+    let name = &map.databases.get(&id).ok_or(BackupError::DatabaseDropped)?.name;
+    MemoryProbe { cluster, reservations, reporter }.guard(id, name).credit_after(weight).await
+}
+
 impl Reading {
     /// Checks that the keys fit into an existing database besides the `reserved` bytes. Returns the growth of each node.
     ///

@@ -19,6 +19,7 @@ use crate::{
     MigrateEvent, MigrateReporter, TargetCluster,
     compare::{DifferingKey, NAMED_MAX, key_count},
     error::{MigrateError, Result},
+    room::item_weight,
     source::StreamPoint,
     spool::FrameReader,
     target::TargetKeys,
@@ -114,6 +115,12 @@ impl Applier<'_> {
                 // A cutover stores digests at the source while it is still followed.
                 let is_digest = matches!(&words[..], [name, key, ..] if name.eq_ignore_ascii_case(b"HSET") && is_bookkeeping_key(key));
                 let applied: &[&[u8]] = if is_digest { &[b"PING"] } else { &words };
+                let weight = command_weight(applied);
+                if !self.stream.room.spend(weight) {
+                    self.commit_queued(&mut writer, crossings.as_mut(), &reader, Ok(()))?;
+                    self.publish(&writer, &reader)?;
+                    self.await_room(weight)?;
+                }
                 let end = offset + parser.span().end as u64;
                 match &mut crossings {
                     Some(crossings) => crossings.add(applied, end),
@@ -122,14 +129,25 @@ impl Applier<'_> {
                 writes += u64::from(self.observe(&words, &mut db));
             }
             self.stream.writes.fetch_add(writes, Relaxed);
-            match &mut crossings {
-                Some(crossings) => self.commit_batches(&mut writer, crossings, &reader)?,
-                None => self.commit_pushed(&mut writer, pushed)?,
-            }
+            self.commit_queued(&mut writer, crossings.as_mut(), &reader, pushed)?;
             let consumed = parser.take_consumed();
             buffer.drain(..consumed);
             buffer.shrink_to(2 * BATCH_BYTES.max(buffer.len()));
             offset += consumed as u64;
+        }
+    }
+
+    /// Commits the commands that were read so far, up to an unfinished transaction.
+    fn commit_queued(
+        &self,
+        writer: &mut FollowWriter,
+        crossings: Option<&mut Crossings>,
+        reader: &SpoolReader<'_>,
+        pushed: std::result::Result<(), FollowError>,
+    ) -> Result<()> {
+        match crossings {
+            Some(crossings) => self.commit_batches(writer, crossings, reader),
+            None => self.commit_pushed(writer, pushed),
         }
     }
 
@@ -229,6 +247,12 @@ impl Applier<'_> {
                 }
                 _ => {}
             }
+            let weight = item_weight(&item);
+            if !self.stream.room.spend(weight) {
+                self.commit_copy(writer)?;
+                self.stream.copied_keys.store(keys, Relaxed);
+                self.await_room(weight)?;
+            }
             writer.restore(&item)?;
             keys += u64::from(matches!(item, RdbItem::Key { .. } | RdbItem::Piece { is_last: true, .. }));
             if writer.is_full() {
@@ -264,6 +288,10 @@ impl Applier<'_> {
         self.cluster.commit(writer, &self.stream.apply_problem, &|| self.stop.check())
     }
 
+    fn await_room(&self, weight: u64) -> Result<()> {
+        self.stream.room.renew(weight, &self.stream.apply_problem, &|| self.stop.check())
+    }
+
     /// Announces the committed position, and frees the spool up to it.
     fn publish(&self, writer: &FollowWriter, reader: &SpoolReader<'_>) -> Result<()> {
         let Some(position) = writer.position() else { return Ok(()) };
@@ -275,4 +303,12 @@ impl Applier<'_> {
     fn on_disk(&self) -> impl Fn(io::Error) -> MigrateError {
         MigrateError::file(self.stream.spool.folder())
     }
+}
+
+/// The weight of a command of the stream. A master's own commands store nothing, and must pass on a full node too.
+fn command_weight(words: &[&[u8]]) -> u64 {
+    if OWN_COMMANDS.iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
+        return 0;
+    }
+    words.iter().map(|word| word.len() as u64).sum()
 }

@@ -14,7 +14,7 @@ use meridian_transfer::followed_position;
 use super::RunnerOptions;
 use crate::{
     MigrateEvent, MigrateReporter, TargetCluster,
-    assess::{blockers, is_empty},
+    assess::{blockers, is_empty, node_shortage},
     error::{MigrateError, Result},
     folder::{Folder, FolderState},
     record::{FOLDER, HOST, ID, RUN_ID, Record, known_run_ids, known_servers},
@@ -150,6 +150,9 @@ fn check_new(cluster: &TargetCluster, source: &Source, options: &RunnerOptions) 
     let listed = cluster.runtime.block_on(Box::pin(cluster.admin.database(&options.database)))?;
     if let Some(blocker) = blockers(cluster, &listed, source)?.first() {
         return Err(MigrateError::invalid(blocker));
+    }
+    if let Some(shortage) = node_shortage(cluster, &listed, source)? {
+        return Err(MigrateError::invalid(shortage));
     }
     if options.scans { Ok(LiveMethod::Scan) } else { source.method() }
 }

@@ -10,6 +10,7 @@ mod indexes;
 mod living;
 mod relay;
 mod rig;
+mod room;
 mod shards;
 mod sources;
 mod stale;

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use meridian_testkit::{RedisServer, Setup, Value, binary};
 
-use super::rig::{Migration, await_value, old_server};
+use super::rig::{Migration, await_value, info, old_server};
 
 #[test]
 fn data_that_the_nodes_cannot_hold_is_a_problem() -> Result<()> {
@@ -19,6 +19,7 @@ fn data_that_the_nodes_cannot_hold_is_a_problem() -> Result<()> {
         ensure!(!said.contains("shards"), "{said}");
         cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "20mb"])?;
         migration.expect(&assess, 1, "its memory or `maxmemory` is 20971520")?;
+        migration.expect(&format!("start {url} --db shop"), 2, "its memory or `maxmemory` is 20971520")?;
         let altered = cluster.command(&[
             "db",
             "alter",
@@ -30,6 +31,26 @@ fn data_that_the_nodes_cannot_hold_is_a_problem() -> Result<()> {
         ])?;
         ensure!(altered.status.success(), "{}", String::from_utf8_lossy(&altered.stderr));
         migration.expect(&format!("start {url} --db shop"), 2, "refuses commands that cross them").map(drop)
+    });
+    Ok(())
+}
+
+#[test]
+fn a_library_that_meridian_refuses_is_a_problem() -> Result<()> {
+    let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
+    let library = |name: &str, setup: &str| {
+        format!("#!lua name={name}\n{setup}\nredis.register_function('{name}', function() return 1 end)")
+    };
+    source.call(&["FUNCTION", "LOAD", &library("plain", "")])?;
+    let url = format!("redis://{}", server.address());
+    Setup::new(1).run(|cluster| {
+        let migration = Migration::new(cluster, 0, &url, &[])?;
+        let assess = format!("assess {url} --db shop");
+        migration.expect(&assess, 0, "0 keys")?;
+        let version = info(&mut source, "redis_version")?;
+        let check = format!("if redis.REDIS_VERSION ~= '{version}' then local missing = nil missing() end");
+        source.call(&["FUNCTION", "LOAD", &library("pinned", &check)])?;
+        migration.expect(&assess, 1, "refuses the library of functions \"#!lua name=pinned\"").map(drop)
     });
     Ok(())
 }
