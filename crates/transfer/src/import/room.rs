@@ -110,13 +110,9 @@ impl RoomGuard {
         target: &mut ServerClient,
         selection: KeySelection,
     ) -> Result<(), TransferError> {
-        let is_unbounded = source.has_compressed_values()?;
-        let bound = if is_unbounded {
-            None
-        } else {
-            source.quick_footprint()?.and_then(|quick| self.shortage(&quick))
-        };
-        if bound.is_none() && !is_unbounded {
+        let quick = if source.has_compressed_values()? { None } else { source.quick_footprint()? };
+        let bound = quick.as_ref().and_then(|quick| self.shortage(quick));
+        if quick.is_some() && bound.is_none() {
             return Ok(());
         }
         // A node of a cluster counts only the keys of its own shards.

@@ -6,9 +6,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Dev, Value};
+use meridian_testkit::{Dev, RedisServer, Value, until};
 
 use super::{expect, folder_of, real, run};
+use crate::WITHIN;
 
 /// Creates a database, and returns its URL.
 fn database(dev: &Dev, name: &str, more: &[&str]) -> Result<String> {
@@ -95,6 +96,48 @@ fn all_keys_are_compared_only_if_somebody_else_writes() -> Result<()> {
             code == 1 && said.contains(COMPARING) && said.contains("\"key:7\": the target has"),
             "{said}"
         );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_write_while_a_large_value_is_built_is_found() -> Result<()> {
+    let Some((_server, mut source, from)) = real("redis-server", &[])? else { return Ok(()) };
+    source.call(&["SET", "small", "imported"])?;
+    let fill = "for i = 1, 300000 do redis.call('RPUSH', 'large', redis.sha1hex(i) .. redis.sha1hex(-i)) end";
+    source.call(&["EVAL", fill, "0"])?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let to = format!("redis://{}", dev.said("clients")?);
+    let mut target = dev.client()?;
+    thread::scope(|scope| {
+        let import = scope.spawn(|| expect(&["import", &from, "--to", &to], 1, "\"small\": the target has"));
+        // The second key is the staging key of the list.
+        until(WITHIN, "a first piece", || {
+            target.call(&["DBSIZE"]).is_ok_and(|keys| keys == Value::Integer(2))
+        })?;
+        target.call(&["SET", "small", "overwritten"])?;
+        import.join().expect("it does not panic")
+    })
+}
+
+#[test]
+fn the_compressed_bitmaps_of_a_file_count_with_their_plain_size() -> Result<()> {
+    for program in RedisServer::programs() {
+        let Some((_server, mut source, _)) = real(&program, &[])? else { continue };
+        if source.call(&["CONFIG", "SET", "bitmap-default-roaring", "yes"]).is_err() {
+            continue;
+        }
+        for number in 0..30 {
+            source.call(&["SETBIT", &format!("visits:{number}"), "8000000", "1"])?;
+        }
+        source.call(&["SAVE"])?;
+        let file = format!("{}/dump.rdb", folder_of(&mut source)?);
+        let dev = Dev::start(&["--nodes", "1"])?;
+        let to = database(&dev, "visits", &[])?;
+        dev.ask(&["config", "set", "maxmemory", "20mb"])?;
+        expect(&["import", &file, "--to", &to], 1, "the keys do not fit, and nothing was written")?;
+        dev.ask(&["config", "set", "maxmemory", "45mb"])?;
+        expect(&["import", &file, "--to", &to], 0, "30 keys imported")?;
     }
     Ok(())
 }
