@@ -126,6 +126,7 @@ pub(crate) fn start_transactions(world: &Arc<World>, host: &str, router: &Arc<Ro
         }
         1 => tokio::spawn(workload::leases::run(client())),
         2 if world.scenario.seed % 8 >= 4 => tokio::spawn(workload::moves::run(client())),
+        3 if world.scenario.seed % 8 >= 4 => tokio::spawn(workload::conditions::run(client())),
         _ => tokio::spawn(workload::bank::run(client())),
     };
 }

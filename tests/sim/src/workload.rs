@@ -3,6 +3,7 @@
 pub(crate) mod attempts;
 pub(crate) mod bank;
 pub(crate) mod budgets;
+pub(crate) mod conditions;
 pub(crate) mod dead_waiters;
 pub(crate) mod jobs;
 pub(crate) mod leases;

@@ -64,9 +64,9 @@ const EXCUSED: [(&str, &str); 14] = [
     ("TX-ANSWER", "only within the TX-PREPARE of a program"),
     ("TX-PUBLISH", "only within the TX-PREPARE of a program"),
 ];
-/// Commands that random calls cannot get right: payloads with a checksum, functions without writes, and scripts to end where all
+/// Commands that random calls cannot get right: libraries with a checksum, functions without writes, and scripts to end where all
 /// are over.
-const ALWAYS_REFUSED: [&str; 5] = ["RESTORE", "FUNCTION|RESTORE", "FCALL_RO", "SCRIPT|KILL", "FUNCTION|KILL"];
+const ALWAYS_REFUSED: [&str; 4] = ["FUNCTION|RESTORE", "FCALL_RO", "SCRIPT|KILL", "FUNCTION|KILL"];
 /// So many commands may have met only keys that were of no use to them.
 const UNLUCKY_MAX: usize = 3;
 

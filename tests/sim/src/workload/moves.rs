@@ -22,6 +22,7 @@ fn element(number: u64) -> String {
 pub(crate) async fn run(mut client: Client) {
     let pair = || [(); 2].map(|()| client.world.scenario.joint_key("moved", client.world.number()));
     let [lists, sorted, sets] = [pair(), pair(), pair()];
+    let [union, _] = pair();
     let fill = (0..ELEMENTS).flat_map(|number| {
         let [element, at_ms] = [element(number), (EXPIRY_MS + number).to_string()];
         [
@@ -69,5 +70,27 @@ pub(crate) async fn run(mut client: Client) {
             let what = format!("{lists:?}, {sorted:?} and {sets:?} answer {seen:?} for the member {number}");
             client.world.demand(Err(Violation::new("a move keeps every element and its expiry", what)));
         }
+        if client.draw.percent(30) {
+            store_union(&client, &sets, &union, number).await;
+        }
+    }
+}
+
+/// The two sets share no member, so their counts add up. The stored member `number` has the expiry of its original.
+async fn store_union(client: &Client, sets: &[String; 2], union: &str, number: u64) {
+    let calls = [
+        call(["SUNIONSTORE", union, &sets[0], &sets[1]]),
+        call(["SUNIONCARD", "2", &sets[0], &sets[1]]),
+        call(["SDIFFCARD", "2", &sets[0], &sets[1]]),
+        call(["SDIFFCARD", "2", &sets[1], &sets[0]]),
+        call(["SPEXPIRETIME", union, "MEMBERS", "1", &element(number)]),
+    ];
+    let replies: Result<Vec<_>, _> = transact(client, &calls).await.into_iter().collect();
+    let Ok([stored, counted, first, second, expiry]) = replies.as_deref() else { return };
+    let sum = first.as_integer().zip(second.as_integer()).map(|(first, second)| first + second);
+    let wanted = Value::Array(vec![Value::Integer((EXPIRY_MS + number) as i64)]);
+    if stored != counted || sum != counted.as_integer() || *expiry != wanted {
+        let what = format!("{sets:?} answer {replies:?} for the member {number}");
+        client.world.demand(Err(Violation::new("a union has every member with its expiry", what)));
     }
 }

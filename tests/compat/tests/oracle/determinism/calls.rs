@@ -1,5 +1,27 @@
 //! Calls that random arguments seldom produce.
 
+use std::sync::LazyLock;
+
+use meridian_engine::{RdbFile, RdbItem};
+
+/// The values in the snapshots of Redis 8.12 and Valkey 9.2, as payloads of RESTORE. Some are refused.
+pub(super) static RECORDED_PAYLOADS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+    let files: [&[u8]; 2] = [
+        include_bytes!("../../../recorded/redis-8.12.rdb"),
+        include_bytes!("../../../recorded/valkey-9.2.rdb"),
+    ];
+    let mut payloads = Vec::new();
+    for file in files {
+        let mut file = RdbFile::open(file).expect("a snapshot");
+        while let Some(item) = file.next_item().expect("an item") {
+            if let RdbItem::Key { payload, .. } = item {
+                payloads.push(payload);
+            }
+        }
+    }
+    payloads
+});
+
 /// Bodies of scripts and functions. The first key is `KEYS[1]`, the first argument `ARGV[1]`.
 pub(crate) const BODIES: &[&str] = &[
     "return redis.call('incr', KEYS[1])",
@@ -93,6 +115,17 @@ pub(crate) const WELL_FORMED: &[&str] = &[
     "SPERSIST se MEMBERS 1 a",
     "SADDEX se PX 40 MEMBERS 2 d f",
     "SMOVE se sp d",
+    "SUNIONSTORE stored se sp",
+    "SISMEMBER se a XX",
+    "HEXPIRE h 200 XX GT FIELDS 1 f",
+    "HSETEX h XX PX 40 FIELDS 1 g v",
+    "INCREX bounded NX BYINT 2",
+    "BITCOUNT ms 1",
+    "ZRANGE z 0 -1 XX",
+    "ZSCAN z 0 NOSCORES",
+    "GEOADD places 13.4 38.1 a 15.1 37.5 b",
+    "GEOSEARCHSTORE near places BYPOLYGON 4 12 37 16 37 16 39 12 39",
+    "MOVE near 2 REPLACE",
     "SUNIONCARD 2 se sp",
     "SDIFFCARD 2 se sp",
     "HIMPORT SET hi \u{1}\0\0\0f v",

@@ -21,7 +21,7 @@ use meridian_topology::{DatabaseId, DatabaseMode, Feature, Fence, Format, NodeId
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
-    calls::{BODIES, BY_NAME, DRAWS_IF_IDLE, FILL_BOARD, WAITING, WELL_FORMED},
+    calls::{BODIES, BY_NAME, DRAWS_IF_IDLE, FILL_BOARD, RECORDED_PAYLOADS, WAITING, WELL_FORMED},
     engine, is_excused,
     twins::{Kind, Outcome, Twin},
 };
@@ -234,6 +234,10 @@ impl Log {
         if self.random.random_bool(0.15) {
             let call = WELL_FORMED[self.random.random_range(0..WELL_FORMED.len())];
             return call.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+        }
+        if self.format == Format::NEWEST && self.random.random_bool(0.02) {
+            let payload = RECORDED_PAYLOADS[self.random.random_range(0..RECORDED_PAYLOADS.len())].clone();
+            return [texts(&["RESTORE", &self.key(), "0"]), vec![payload], texts(&["REPLACE"])].concat();
         }
         if self.random.random_bool(0.05) {
             let key = self.key();
@@ -489,6 +493,9 @@ impl Log {
 
     /// The next command of a migration's runner, for one of two sources. It may repeat groups, or leave a gap.
     fn follow(&mut self) -> (EngineCommand, Vec<u8>) {
+        if self.format.has(Feature::FollowReads) && self.random.random_bool(0.15) {
+            return make(EngineCommand::Follow, &[b"", b"", &self.read_of_runner()]);
+        }
         let source = u16::from(self.random.random_bool(0.1));
         let mut reply = Vec::new();
         let (_, query) = make(EngineCommand::FollowState, &[&source.to_le_bytes()]);
@@ -523,6 +530,12 @@ impl Log {
             records.extend(own);
         }
         (name, make(EngineCommand::Follow, &[&head.encode(), &groups, &records]).1)
+    }
+
+    /// A read with which a runner fetches a key that a command combines with those of other shards.
+    fn read_of_runner(&mut self) -> Vec<u8> {
+        let reads = [EngineCommand::Dump, EngineCommand::Pexpiretime, EngineCommand::Type];
+        make(reads[self.random.random_range(0..reads.len())], &[self.key().as_bytes()]).1
     }
 
     /// What clients send in one section.
