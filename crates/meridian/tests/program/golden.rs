@@ -116,7 +116,6 @@ fn everything(dev: &Dev) -> Result<String> {
     client.call(&["SELECT", "3"])?;
     writeln!(text, "{:?} {:?}", client.call(&["DBSIZE"])?, client.call(&["LRANGE", "list", "0", "-1"])?)?;
     writeln!(text, "{:?}", client.call(&["CONFIG", "GET", "maxmemory"])?)?;
-    // Since format 5.
     client.call(&["SELECT", "0"])?;
     if let Some(month) = client.call(&["GET", "metered"])?.as_str() {
         let json =
@@ -163,6 +162,32 @@ fn directories_of_earlier_versions_open_whole() -> Result<()> {
         opened += 1;
     }
     ensure!(opened > 0, "{} has no archives", golden.display());
+    Ok(())
+}
+
+#[test]
+fn a_format_that_rises_leaves_a_snapshot_of_every_replica() -> Result<()> {
+    for name in ["format-5", "format-7"] {
+        let folder = unpack(&Path::new(GOLDEN).join(format!("{name}.tar.xz")))?;
+        let data = folder.path().join("d");
+        let mut dev = Dev::start(&["--data", data.to_str().context("a path")?])?;
+        within(WITHIN, "the snapshots", || {
+            let status: serde_json::Value =
+                serde_json::from_str(&dev.ask(&["status", "--json"]).ok()?).ok()?;
+            let replicas: usize = status["shards"]
+                .as_array()?
+                .iter()
+                .filter_map(|shard| shard["replicas"].as_array())
+                .map(Vec::len)
+                .sum();
+            let folders =
+                (1..=3).filter_map(|node| fs::read_dir(data.join(format!("node-{node}/snapshots"))).ok());
+            (replicas > 0 && folders.flatten().count() >= replicas).then_some(())
+        })?;
+        dev.interrupt(WITHIN)?;
+        let found = everything(&Dev::start(&["--data", data.to_str().context("a path")?])?)?;
+        ensure!(found == fs::read_to_string(format!("{GOLDEN}/{name}.txt"))?, "{name} now holds\n{found}");
+    }
     Ok(())
 }
 
