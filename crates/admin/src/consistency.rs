@@ -77,7 +77,7 @@ pub async fn repair(
     let shard = ShardId(request.shard);
     let rebuild = CheckRequest { repair_from: source.0, keys: false, ..request.clone() };
     // The meta group replaces one replica per request.
-    let meta = map.shards.get(&shard).filter(|_| shard == ShardId::META);
+    let meta = if shard == ShardId::META { map.shards.get(&shard) } else { None };
     for _ in 0..meta.map_or(1, |meta| meta.replicas.len()) {
         match compare(seed, &rebuild).await? {
             Ok(response) if response.repairing => report(RepairEvent::Rebuilding),

@@ -10,9 +10,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
 };
 use meridian_rt::{Retry, random};
-use meridian_topology::{
-    Database, DatabaseChange, DatabasePage, ListedDatabase, ShardId, TooOld, UserChange,
-};
+use meridian_topology::{Database, DatabaseChange, DatabasePage, ListedDatabase, ShardId, UserChange};
 
 use crate::{
     AdminError, ClusterClient,
@@ -126,7 +124,7 @@ impl ClusterClient {
         // The map is fetched before the change, which may revoke the credential of this client.
         let mut map =
             self.map_from(|seed| async move { Ok(seed.leader_members(SEED_TIMEOUT).await?.map) }).await?;
-        map.format.require(change.needs())?;
+        map.format.require_format(change.format())?;
         let request = ChangeDatabaseRequest {
             cluster: self.cluster_id(),
             change: Some(change.into()),
@@ -183,7 +181,7 @@ impl ClusterClient {
                     ..Default::default()
                 })
                 .await?;
-            let total = answer.total.ok_or_else(|| AdminError::invalid(TooOld("the meta leader")))?;
+            let total = answer.total.unwrap_or_default();
             let has_more = answer.has_more;
             let mut part: Vec<ListedDatabase> = answer.try_into().map_err(AdminError::malformed)?;
             let is_done = !has_more || part.is_empty() || limit < DATABASES_PER_CALL;

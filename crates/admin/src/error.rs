@@ -91,9 +91,10 @@ impl AdminError {
     pub(crate) fn from_cluster(status: &Status) -> AdminError {
         let kind = ErrorKind::of(status);
         let text = status.message();
-        match kind.is_refusal() {
-            true => AdminError::of_kind(kind, text.to_owned()),
-            false => AdminError::of_kind(kind, format!("the request to the cluster timed out: {text}")),
+        if kind.is_refusal() {
+            AdminError::of_kind(kind, text.to_owned())
+        } else {
+            AdminError::of_kind(kind, format!("the request to the cluster timed out: {text}"))
         }
     }
 

@@ -11,7 +11,7 @@ use meridian_proto::{
     meta::{Event, EventKind},
 };
 use meridian_topology::{
-    Feature, ShardId,
+    ShardId,
     units::{DurationSetting, counted, size},
 };
 use schemars::JsonSchema;
@@ -157,11 +157,10 @@ impl ClusterClient {
     /// The events, newest first, from the replica of the meta group that has the most.
     ///
     /// # Errors
-    /// If the cluster's format keeps none, or no replica answers.
+    /// If no replica answers.
     #[meridian_rt::boxed]
     pub async fn events(&self, query: EventQuery) -> Result<Vec<EventDescription>, AdminError> {
         let map = self.any_members().await?;
-        map.format.require(Feature::Journal)?;
         let EventQuery { limit, before, database, node } = query;
         let request =
             ListEventsRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database, node };

@@ -192,7 +192,9 @@ impl<'a> PlacementModel<'a> {
     /// Whether every shard has its leader in a region, or with `any_copy` any replica.
     pub fn is_in(&self, region: &Region, any_copy: bool) -> bool {
         self.shards.iter().all(|shard| {
-            let copies = shard.voters.iter().chain(&shard.readers).filter(|_| any_copy);
+            let copies: Vec<_> =
+                if any_copy { shard.voters.iter().chain(&shard.readers).collect() } else { Vec::new() };
+            let copies = copies.into_iter();
             shard.leader.iter().chain(copies).any(|node| self.region(*node) == Some(region))
         })
     }

@@ -169,7 +169,9 @@ impl Finding {
     pub fn shown(&self, shows_keys: bool) -> Finding {
         let mut shown = self.clone();
         let ShownKey { key, key_base64 } = std::mem::take(&mut shown.key);
-        if let Some(key) = key.filter(|_| shows_keys) {
+        if let Some(key) = key
+            && shows_keys
+        {
             shown.evidence += &format!(": \"{key}\"");
             shown.key_base64 = key_base64;
         }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use meridian_proto::admin::{ListNodesResponse, Review};
-use meridian_topology::{ClusterMap, NodeId, TooOld};
+use meridian_topology::{ClusterMap, NodeId};
 
 use crate::AdminError;
 
@@ -40,9 +40,6 @@ impl LeaderView {
         let map = answer
             .map
             .ok_or_else(|| AdminError::NotApplied(format!("{address} does not know the cluster yet")))?;
-        if !map.databases.is_empty() {
-            return Err(AdminError::invalid(TooOld("the meta leader")));
-        }
         let seen = answer.nodes.into_iter().map(|node| NodeLiveness {
             node: NodeId(node.node),
             silent_for: Duration::from_millis(node.silent_ms),

@@ -234,9 +234,10 @@ impl Survivors {
         for (node, client) in &self.clients {
             let attempt = || async {
                 let map = client.status(SURVIVOR_CALL_TIMEOUT).await?.map;
-                match map.is_some_and(|map| map.epoch >= epoch.0) {
-                    true => Ok(()),
-                    false => Err(AdminError::NotApplied(format!("node {node} has an older cluster map"))),
+                if map.is_some_and(|map| map.epoch >= epoch.0) {
+                    Ok(())
+                } else {
+                    Err(AdminError::NotApplied(format!("node {node} has an older cluster map")))
                 }
             };
             if nodes.contains(node) {
@@ -329,9 +330,10 @@ impl Survivors {
     async fn await_leaders(&self, groups: &[&LeaderlessGroup]) -> Result<(), RecoveryError> {
         let attempt = || async {
             let leaderless = self.leaderless().await?;
-            match leaderless.iter().any(|group| groups.iter().any(|awaited| awaited.shard == group.shard)) {
-                true => Err(AdminError::NoLeader("the election is in progress".to_owned())),
-                false => Ok(()),
+            if leaderless.iter().any(|group| groups.iter().any(|awaited| awaited.shard == group.shard)) {
+                Err(AdminError::NoLeader("the election is in progress".to_owned()))
+            } else {
+                Ok(())
             }
         };
         retry_step("not every shard has a leader yet", attempt).await

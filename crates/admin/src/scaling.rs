@@ -1,4 +1,4 @@
-//! Reads the scaling mode and the log of decisions, and words them. Since format 6.
+//! Reads the scaling mode and the log of decisions, and words them.
 //!
 //! The doc comments of the JSON types and their fields become descriptions in the OpenAPI document.
 
@@ -66,9 +66,11 @@ impl From<ScalingDecision> for DecisionDescription {
         let ScalingDecision {
             shard, to_shard, from_node: from, to_node: to, weight, condition, call, ..
         } = decision;
-        let bytes = weight
-            .map(|weight| Weight::from(weight).memory_bytes)
-            .filter(|_| action != ScalingAction::MoveLeader);
+        let bytes = if action != ScalingAction::MoveLeader {
+            weight.map(|weight| Weight::from(weight).memory_bytes)
+        } else {
+            None
+        };
         let copied = bytes.map(|bytes| format!(", {}", size(bytes))).unwrap_or_default();
         let target = if to_shard == 0 { "a new shard".to_owned() } else { format!("shard {to_shard}") };
         let reason = with_call(reason, &call);
@@ -168,7 +170,9 @@ impl ClusterClient {
             (answer.epoch, answer.decisions.first().map(|last| (last.number, last.ended_ms)))
         });
         let mut newest = newest.unwrap_or_default();
-        newest.decisions.iter_mut().filter(|_| !shows_keys).for_each(|decision| decision.call.clear());
+        if !shows_keys {
+            newest.decisions.iter_mut().for_each(|decision| decision.call.clear());
+        }
         Ok(ScalingReport {
             mode: ScalingMode::from(newest.mode()).into_str(),
             decisions: newest.decisions.into_iter().map(Into::into).collect(),

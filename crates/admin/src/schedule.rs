@@ -83,7 +83,6 @@ impl ClusterClient {
         map: &ClusterMap,
         change: &ScheduleChange,
     ) -> Result<SchedulePlan, AdminError> {
-        map.format.require(Feature::DestinationMarkers)?;
         let before = map.backups.schedule.as_ref();
         let (mut schedule, must_encrypt) = change.applied_to(before)?;
         let encrypts = must_encrypt || !schedule.declines_key && self.has_backup_key(map).await?;
@@ -160,9 +159,10 @@ impl ClusterClient {
         probe.request.destination.clone_from(&earlier.destination);
         probe.request.encrypt = earlier.key.is_some();
         probe.request.marker = marker;
-        match probe.on_all(ProbeStep::FindMarker).await?.iter().any(|answer| answer.lacks_marker) {
-            true => Err(AdminError::invalid("it lacks its marker")),
-            false => Ok(()),
+        if probe.on_all(ProbeStep::FindMarker).await?.iter().any(|answer| answer.lacks_marker) {
+            Err(AdminError::invalid("it lacks its marker"))
+        } else {
+            Ok(())
         }
     }
 
@@ -211,14 +211,18 @@ impl ClusterClient {
                 "another request has changed the schedule meanwhile: run the command again".to_owned(),
             ));
         }
-        let change = match plan.hands_over {
-            true => BackupChange::HandOver(plan.schedule.clone()),
-            false => BackupChange::Schedule(Some(plan.schedule.clone())),
+        let change = if plan.hands_over {
+            BackupChange::HandOver(plan.schedule.clone())
+        } else {
+            BackupChange::Schedule(Some(plan.schedule.clone()))
         };
         let mut unconfirmed = self.change_database(DatabaseChange::Backups(change)).await?;
-        for name in plan.abandoned.iter().filter(|_| map.format.has(Feature::ArchiveHandovers)) {
-            unconfirmed =
-                self.change_database(DatabaseChange::Backups(BackupChange::Release(name.clone()))).await?;
+        if map.format.has(Feature::ArchiveHandovers) {
+            for name in &plan.abandoned {
+                unconfirmed = self
+                    .change_database(DatabaseChange::Backups(BackupChange::Release(name.clone())))
+                    .await?;
+            }
         }
         Ok(unconfirmed)
     }

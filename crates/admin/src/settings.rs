@@ -147,14 +147,13 @@ impl ClusterClient {
         let Some(setting) = ClusterSetting::named(name) else {
             let mut values = Settings::default();
             if let Some(text) = value {
-                let bytes = text.parse::<ByteSize>().ok().filter(|_| name == MAXMEMORY);
+                let bytes = if name == MAXMEMORY { text.parse::<ByteSize>().ok() } else { None };
                 let text = bytes.map_or_else(|| text.to_owned(), |bytes| bytes.0.to_string());
                 of_shards(name).set(&mut values, text.as_bytes()).map_err(wrong)?;
             }
             self.check_memory_limit(map, values.maxmemory.unsigned_abs()).await.map_err(wrong)?;
             return Ok(SettingChange::OnShards { name, value: of_shards(name).text(&values) });
         };
-        map.format.require(Feature::ClusterSettings)?;
         if setting == ClusterSetting::QuorumReads {
             map.format.require(Feature::QuorumReads)?;
         }

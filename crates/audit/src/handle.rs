@@ -176,7 +176,8 @@ impl Audit {
     /// If the queue is full, the file is not open yet, or writes are failing.
     pub fn note(&self, events: Vec<Event>) -> Result<(), Vec<Event>> {
         let Some(shared) = &self.shared else { return Ok(()) };
-        let Some(writer) = shared.writer.get().filter(|_| !shared.is_failing.load(Ordering::Relaxed)) else {
+        let writer = if shared.is_failing.load(Ordering::Relaxed) { None } else { shared.writer.get() };
+        let Some(writer) = writer else {
             return Err(events);
         };
         match Arc::clone(&shared.room).try_acquire_owned() {

@@ -151,7 +151,9 @@ impl AuditWriter {
                     if !records.is_empty() && self.is_failing.swap(false, Ordering::Relaxed) {
                         tracing::info!("the audit log is writable again");
                     }
-                    items.into_iter().for_each(|item| item.receipt.tell(Ok(())));
+                    for item in items.into_iter() {
+                        item.receipt.tell(Ok(()));
+                    }
                 }
                 Err(error) => {
                     self.refusals.counted += counted.unwrap_or(0);

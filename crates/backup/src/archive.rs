@@ -13,16 +13,16 @@
 //! follower uploads what its leader lacks. Overlapping batches have the same result, so readers go by log index. A segment
 //! takes precedence over a gap, and entries that no object covers are a gap too.
 //!
-//! Since format 6, `RESOLVED` may be followed by `-OVERLAP`. A prepared transaction over shards holds the resolved time back,
-//! and the segment's own records may then be up to `OVERLAP` milliseconds later. Only the databases in
+//! `RESOLVED` may be followed by `-OVERLAP`. A prepared transaction over shards holds the resolved time back, and the
+//! segment's own records may then be up to `OVERLAP` milliseconds later. Only the databases in
 //! [`held_back`](SegmentIndex::held_back) are affected: the index has the resolved time of the others.
 //!
 //! A *timeline* is one unbroken history of a shard's log. A new one begins when the archive is switched on or changes its
 //! destination without a [handover](meridian_topology::FormerDestination), with `meridian recover`, and when a leader finds a
 //! segment of another history in its timeline. Log indexes of different timelines must never be combined.
 //!
-//! Since format 6, a timeline's number is random, and a base or segment also names the [branch](meridian_engine::Branch)
-//! of its entries. A segment continues a position only if it has the same branch there.
+//! A timeline's number is random, and a base or segment also names the [branch](meridian_engine::Branch) of its entries. A
+//! segment continues a position only if it has the same branch there.
 //!
 //! # Restorable times
 //!
@@ -50,8 +50,7 @@
 //!
 //! A segment has a [`DescribedDatabase`] for each of the shard's databases that has changed in the cluster map since the
 //! last segment, and for all after a change of leader. It holds from the segment's resolved time on. Before the first
-//! description after a base, the base's manifest holds. A dropped database is last described with its drop, since
-//! format 8.
+//! description after a base, the base's manifest holds. A dropped database is last described with its drop.
 //!
 //! # Encryption
 //!

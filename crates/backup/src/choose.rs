@@ -23,7 +23,7 @@ pub struct BackupIndex<'s> {
 #[derive(Debug)]
 pub(crate) struct ClusterCopies {
     pub(crate) cluster: String,
-    /// Its endpoints and prices, unless all its backups are from before format 6.
+    /// Its endpoints and prices, if one of its backups has them.
     pub(crate) saved: Option<SavedCluster>,
     /// A Unix time in milliseconds that precedes the creation of every database without a copy.
     pub(crate) complete_ms: u64,
@@ -366,7 +366,7 @@ impl<'s> BackupIndex<'s> {
     }
 
     /// All databases that the only cluster may have had last: those of its last census, and those in later manual backups
-    /// of programs before format 6, which do not say whether they have all.
+    /// that do not say whether they have all.
     ///
     /// # Errors
     /// [`BackupError::Invalid`] if several clusters have backups; if a newer backup is unreadable.
@@ -426,7 +426,7 @@ fn complete_ms(manifest: &Manifest) -> Option<u64> {
         && manifest.databases.iter().all(|saved| flaw(manifest, saved).is_none());
     let begun_ms = manifest.scheduled_ms.or_else(|| crate::parse_time(&manifest.begun).ok());
     let copied_ms = manifest.databases.iter().map(SavedDatabase::log_time_ms).max();
-    begun_ms.into_iter().chain(copied_ms).min().filter(|_| has_all)
+    if has_all { begun_ms.into_iter().chain(copied_ms).min() } else { None }
 }
 
 /// The database that brings the cluster-wide settings. It must be restored while the cluster has no other.

@@ -13,7 +13,7 @@ use crate::{
 pub struct ClusterContents {
     /// The cluster's id.
     pub cluster: String,
-    /// Its endpoints and prices, unless all its backups are from before format 6.
+    /// Its endpoints and prices, if one of its backups has them.
     pub saved: Option<SavedCluster>,
     /// Whether any backup was meant to have all databases. Otherwise those without a copy were left out on purpose.
     pub is_whole: bool,
@@ -61,7 +61,9 @@ impl PointFinder<'_> {
         for (name, id, copies) in listed {
             let is_own = |(_, one): &(u32, Sighting)| one.name.as_ref().is_none_or(|other| *other == name);
             let sighting = id.and_then(|id| Some((id, sighted.get(&id)?.clone()))).filter(is_own);
-            sighting.iter().for_each(|(id, _)| drop(sighted.remove(id)));
+            for (id, _) in sighting.iter() {
+                drop(sighted.remove(id));
+            }
             databases.push(known(name, copies, sighting));
         }
         for (id, sighting) in sighted.into_iter().filter(|(id, _)| *id > last_id) {

@@ -48,7 +48,7 @@ pub struct Manifest {
     pub meridian: String,
     /// The cluster id, as `meridian status` shows it.
     pub cluster: String,
-    /// Its databases, endpoints and prices. Absent from backups before format 6.
+    /// Its databases, endpoints and prices. A backup may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub saved_cluster: Option<crate::SavedCluster>,
     /// The start time, in RFC 3339 like all times here.
@@ -91,7 +91,7 @@ pub struct SavedDatabase {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<u32>,
     /// Tells it from another database that has got the same number after a recovery or a rollback of the disks. 0 for
-    /// `default`, and for a database that was created before format 6.
+    /// `default`, and for a database without one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub uid: u64,
     /// The replicas of one of its shards differed, so the file may have wrong values.
@@ -130,19 +130,19 @@ pub struct SavedShard {
     #[serde(default)]
     pub timeline: u64,
     /// The id of the log's branch that has that entry. A segment continues the copy only if it has the same id there.
-    /// 0 before format 6.
+    /// 0: unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub branch: u64,
-    /// Equal revisions of a database mean equal data in this shard. 0: unknown, as before format 6.
+    /// Equal revisions of a database mean equal data in this shard. 0: unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: u64,
     /// The shard's replicas differed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub diverged: bool,
-    /// When a check last found all replicas equal, in Unix milliseconds; 0 if never, and before format 6.
+    /// When a check last found all replicas equal, in Unix milliseconds; 0 if never or unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub equal_ms: u64,
-    /// When diverged replicas were last repaired, removed or equal again, in Unix milliseconds; 0 if never, and before format 6.
+    /// When diverged replicas were last repaired, removed or equal again, in Unix milliseconds; 0 if never or unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub repaired_ms: u64,
     /// The database's slot version at which the shard had `slots`.

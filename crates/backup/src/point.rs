@@ -187,7 +187,7 @@ impl RestorePoint {
         let mut saved = self.chain.base.saved().clone();
         // A creation has no settings of its own, so those of the database's first segment hold.
         let is_creation = crate::name::creation_time_ms(&self.chain.base.backup.name).is_some();
-        let segment = self.chain.description.or(self.chain.next_description.filter(|_| is_creation));
+        let segment = self.chain.description.or(if is_creation { self.chain.next_description } else { None });
         if let Some(described) = self.description(store, segment).await? {
             saved.settings = described.settings;
         }

@@ -131,8 +131,10 @@ async fn run(
         }
         pruned.backups.push(name);
     }
-    for marker in restores.stale.iter().filter(|_| !dry_run) {
-        pruned.succeeds(store.delete(&[marker]).await);
+    if !dry_run {
+        for marker in restores.stale.iter() {
+            pruned.succeeds(store.delete(&[marker]).await);
+        }
     }
     // The segments of an unreadable backup may be needed, and it does not say which they are.
     let deleted = match inventory.unreadable().first() {

@@ -292,7 +292,9 @@ impl<'r> Restore<'r> {
             map.databases.get(&claim.id).filter(|one| one.never_opened && one.memory_limit() > 0)
         {
             let warning = self.probe().read(Some(claim.id)).await.quota_warning(claim.id, database);
-            warning.into_iter().for_each(|warning| self.store.reporter.note(&warning));
+            for warning in warning.into_iter() {
+                self.store.reporter.note(&warning);
+            }
         }
         if claim.closed.is_none() {
             // Users come last, so that applications cannot log in before all their data is there.
@@ -302,9 +304,11 @@ impl<'r> Restore<'r> {
             job.commit_restored(restored, task.saved.bytes).await?;
         }
         match &claim.closed {
-            Some(closed) => {
-                Ok(self.cluster.admin.open_database(closed, task.mark(&map, RestoreStage::Done)).await?)
-            }
+            Some(closed) => Ok(self
+                .cluster
+                .admin
+                .open_database(closed, Some(task.mark(&map, RestoreStage::Done)))
+                .await?),
             None => self.release_open(task, claim.id, claim.fence.token).await,
         }
     }

@@ -96,7 +96,10 @@ impl Watcher {
         let mut surveyor = Surveyor::default();
         loop {
             sleep(CHECK_INTERVAL).await;
-            let Some(store) = self.store.get().filter(|_| self.schedule.marker.is_some()) else { continue };
+            if self.schedule.marker.is_none() {
+                continue;
+            }
+            let Some(store) = self.store.get() else { continue };
             match surveyor.step(store, &self.map()).await {
                 Ok(None) => {}
                 Ok(Some(survey)) => {

@@ -147,7 +147,7 @@ impl ServerClient {
         let broken = |error: io::Error| failed(&described(&error, has_tls));
         let mut connection = ServerConnection::open(&address, self.tls.as_ref()).map_err(broken)?;
         // A sentinel has its own password, or none.
-        let own = self.url.sentinel_password.clone().filter(|_| may_be_sentinel);
+        let own = if may_be_sentinel { self.url.sentinel_password.clone() } else { None };
         let has_own_login = own.is_some();
         let login = own.map_or_else(
             || self.url.login.clone(),
@@ -218,7 +218,9 @@ impl ServerClient {
         self.pinned = Some(run_ids);
         // The node of a cluster's URL may be a replica.
         let masters = self.masters();
-        if let Some(master) = masters.first().filter(|_| !masters.contains(&self.entry)) {
+        if let Some(master) = masters.first()
+            && !masters.contains(&self.entry)
+        {
             self.entry = master.clone();
         }
     }

@@ -172,9 +172,10 @@ impl RedisUrl {
             }
         }
         let wrong_number = || format!("the number of the database is wrong: {URL_FORM}");
-        url.db = number
-            .map(|number| number.parse().ok().filter(|_| beyond.is_none()).ok_or_else(wrong_number))
-            .transpose()?;
+        if number.is_some() && beyond.is_some() {
+            return Err(wrong_number());
+        }
+        url.db = number.map(|number| number.parse().ok().ok_or_else(wrong_number)).transpose()?;
         url.login = match password {
             Some(password) if !(user.is_empty() && password.is_empty()) => UrlLogin::Both { user, password },
             _ if user.is_empty() => UrlLogin::None,

@@ -260,10 +260,6 @@ impl ReplyError {
     pub const TOO_MANY_KEYS: ReplyError = ReplyError::new(
         "TRYAGAIN not executed: too many commands with idempotency keys within a minute for this database",
     );
-    /// The cluster's format is too old for idempotency keys, so some nodes may not know them.
-    pub const KEY_TOO_EARLY: ReplyError = ReplyError::new(
-        "ERR not executed: idempotency keys work once every node of the cluster runs a version that knows them",
-    );
     /// A blocking command cannot have an idempotency key.
     pub const KEY_WITH_BLOCKING: ReplyError = ReplyError::new(
         "ERR not executed: a command that may wait cannot have an idempotency key; use its form that does not wait",

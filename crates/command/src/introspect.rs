@@ -2,23 +2,22 @@
 //!
 //! The handlers take the arguments after the subcommand name and write one reply. Replies have Redis' structure in
 //! both protocols; only the descriptions differ.
-//!
-//! Scripts in log entries before format 5 may call these commands, and then see the table as it was in the release of
-//! that format.
 
 mod docs;
 mod help;
 mod history;
 mod info;
 mod keys;
+mod legacy;
 
 pub use docs::docs;
 pub use help::help;
 pub(crate) use help::syntax;
 pub use info::{all, info};
 pub use keys::{keys, keys_and_flags};
+use legacy::{has_options, is_in};
 
-use meridian_topology::{Feature, Format};
+use meridian_topology::Format;
 
 use crate::{
     Args, Categories, CommandSpec, ReplyError, ReplyWriter, glob_match,
@@ -29,21 +28,6 @@ use crate::{
 pub fn count(_: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
     reply.integer(top_level(reply.format()).count() as i64);
     Ok(())
-}
-
-/// Whether the command existed in the release of `format`.
-fn is_in(format: Format, spec: &CommandSpec) -> bool {
-    /// The commands of [`Feature::ProxyCommands`]. Their rows name no format, because they never appear in a log.
-    const PROXY_COMMANDS: [&str; 5] =
-        ["ACL|GENTOKEN", "ACL|RESTTOKEN", "CLIENT|CONSISTENCY", "CLIENT|IDEMPOTENCY", "HOTKEYS"];
-    format.includes(spec.format)
-        && (format.has(Feature::ProxyCommands)
-            || !PROXY_COMMANDS.iter().any(|name| spec.name.starts_with(name)))
-}
-
-/// Whether the release of `format` had the options that Redis added in version `since`.
-fn has_options(format: Format, since: &str) -> bool {
-    format.has(Feature::Redis88) || history::numbers(since) < [8, 6, 0]
 }
 
 /// `COMMAND LIST`, with an optional filter.

@@ -3,7 +3,7 @@
 //! A handler builds no intermediate tree: it writes RESP2 or RESP3, depending on the connection, into one buffer.
 //! Types that RESP2 lacks fall back as in Redis: maps to flat arrays, doubles to bulk strings, booleans to 0 and 1.
 
-use meridian_topology::{Feature, Format};
+use meridian_topology::Format;
 
 use crate::ReplyError;
 
@@ -124,12 +124,6 @@ impl<'a> ReplyWriter<'a> {
     /// Sets [`ReplyWriter::is_lenient`], which is initially false.
     pub fn set_lenient(&mut self, lenient: bool) {
         self.lenient = lenient;
-    }
-
-    /// Whether the command is in a log entry without [`Feature::Redis88`]. It must then behave as on replicas of older
-    /// versions: the options and replies that Redis 8.6 and 8.8 added do not exist.
-    pub fn is_legacy(&self) -> bool {
-        !self.format.has(Feature::Redis88)
     }
 
     /// The format of the command's log entry; the newest outside the log.

@@ -83,7 +83,7 @@ pub struct Settings {
 
 impl Settings {
     /// The work limit of one command, transaction or script, in units of work. A `script-max-instructions` above its
-    /// default raises the limit, because it was the only limit on scripts before format 5.
+    /// default raises the limit.
     #[inline]
     pub fn max_work(&self) -> u64 {
         let raised = Some(self.script_max_instructions).filter(|limit| *limit > USUAL_INSTRUCTIONS);

@@ -460,9 +460,10 @@ impl CommandSpec {
     /// The positions of the `BLOCK` timeouts, in milliseconds, in a call of XREAD or XREADGROUP; empty for other
     /// commands. `call` is the whole call, name first. A position may be past its end.
     pub fn waits_at(&self, call: &[&[u8]]) -> Vec<usize> {
-        match self.flags.contains(Flags::BLOCKING) && matches!(self.group, Group::Stream) {
-            true => crate::table::read_waits(call).collect(),
-            false => Vec::new(),
+        if self.flags.contains(Flags::BLOCKING) && matches!(self.group, Group::Stream) {
+            crate::table::read_waits(call).collect()
+        } else {
+            Vec::new()
         }
     }
 

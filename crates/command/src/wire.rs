@@ -92,11 +92,11 @@ pub struct ExecutionMode {
     pub untouched: bool,
     /// Accept some calls that Redis rejects and Upstash accepts, because HTTP clients are written for Upstash.
     pub lenient: bool,
-    /// A script or a transaction changes nothing if it turns out to need another shard. Ignored before format 6.
+    /// A script or a transaction changes nothing if it turns out to need another shard.
     pub is_trial: bool,
     /// Only [`ExecutionMode::finish`] encodes it.
     pub attempt: Option<Attempt>,
-    /// The sender counts the receivers of a script's messages if the shard asks for that. Ignored before format 8.
+    /// The sender counts the receivers of a script's messages if the shard asks for that.
     pub counts_receivers: bool,
 }
 

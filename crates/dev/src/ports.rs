@@ -114,9 +114,13 @@ impl PortAllocator {
         }
         let mut redis = self.redis.clone();
         let port = following(redis[0].port(), number);
-        redis.iter_mut().for_each(|address| address.set_port(port));
+        for address in redis.iter_mut() {
+            address.set_port(port);
+        }
         if sockets::available(&redis).await.is_err() {
-            redis.iter_mut().for_each(|address| address.set_port(0));
+            for address in redis.iter_mut() {
+                address.set_port(0);
+            }
         }
         let mut http = following(http, number);
         if is_free(ip, http).await.is_err() {

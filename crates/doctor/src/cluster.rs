@@ -62,8 +62,7 @@ fn older_proxies(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {
     let addresses: BTreeSet<&String> =
         poll.statuses.values().flatten().flat_map(|status| &status.older_proxies).collect();
     let finding = |address: &String| {
-        let text =
-            "the nodes refuse its exports and its administration, and all commands of a release before 0.7";
+        let text = "the nodes refuse its exports and its administration";
         Finding::new(
             "older_proxy",
             Warning,

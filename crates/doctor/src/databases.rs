@@ -257,7 +257,10 @@ fn keys(evidence: &Evidence<'_>) -> Vec<Finding> {
 
 fn budget(evidence: &Evidence<'_>, used: &DatabaseUsage) -> Option<Finding> {
     let name = &used.name;
-    let budget = used.budget.filter(|_| !used.dropped)?.0;
+    if used.dropped {
+        return None;
+    }
+    let budget = used.budget?.0;
     let Some(currency) = evidence.poll.map.prices.as_ref().map(|prices| &prices.currency) else {
         let text = "it has a budget, which has no effect without a price list";
         return Some(Finding::of_database(

@@ -124,7 +124,7 @@ impl Diagnosis {
             });
             // A mute for the maintenance of one node must not hide the outage when another fails.
             let is_outage = finding.shards.iter().any(|shard| is_led.get(&ShardId(*shard)) == Some(&false));
-            finding.muted_until_ms = mutes.map(|mute| mute.until_ms).max().filter(|_| !is_outage);
+            finding.muted_until_ms = if !is_outage { mutes.map(|mute| mute.until_ms).max() } else { None };
         }
         let findings = causes(&all);
         let with_webhook =

@@ -229,7 +229,7 @@ fn unexplained(evidence: &Evidence<'_>, faults: &[Finding]) -> Vec<Finding> {
                 "`meridian status` shows the replicas; add nodes if there are too few",
             ),
         };
-        let own = own.filter(|_| state != ShardHealth::Diverged);
+        let own = if state != ShardHealth::Diverged { own } else { None };
         let new = || AlikeShards {
             severity,
             text: own.map(|own| own.text.clone()).or_else(|| shard.shortfall()).unwrap_or_default(),

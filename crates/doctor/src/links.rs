@@ -42,7 +42,9 @@ fn by_route(evidence: &Evidence<'_>, check: &'static str, links: Vec<FaultyLink<
     }
     let shared =
         shared_node.map(|node| format!("node {node}")).or(shared_region.map(|name| format!("region {name}")));
-    if let Some(shared) = shared.filter(|_| routes.len() > 1) {
+    if let Some(shared) = shared
+        && routes.len() > 1
+    {
         return vec![finding(evidence, check, format!("network of {shared}"), &links)];
     }
     let findings = routes.into_iter().map(|(([one, other], _), links)| {
@@ -112,17 +114,18 @@ pub(crate) fn slow(
     let findings = links.into_iter().filter_map(|(link, time)| {
         let one = &evidence.poll.map.nodes.get(&link.0)?.region;
         let other = &evidence.poll.map.nodes.get(&link.1)?.region;
-        let (limit, place, remedy) = match one == other {
-            true => (
+        let (limit, place, remedy) = if one == other {
+            (
                 SLOW_IN_REGION,
                 format!("within {one}"),
                 "check the network between them, and that their setting region is right",
-            ),
-            false => (
+            )
+        } else {
+            (
                 SLOW_BETWEEN_REGIONS,
                 format!("between {one} and {other}"),
                 "check the route and the bandwidth between the regions",
-            ),
+            )
         };
         let mut text = format!("a round trip {place} takes {} ms", time.as_millis());
         if let Some(node) = [link.0, link.1].iter().find(|node| starved.contains(node)) {

@@ -116,7 +116,7 @@ pub(crate) fn memory(evidence: &Evidence<'_>) -> Option<Finding> {
         Some((answer.data_bytes.saturating_mul(100).checked_div(answer.memory_limit_bytes)?, node.0, answer))
     });
     // Refusals are reported even if data has been deleted since.
-    let highest = fills.clone().map(|(percent, ..)| percent).max().filter(|_| writes > 0);
+    let highest = if writes > 0 { fills.clone().map(|(percent, ..)| percent).max() } else { None };
     let full = fills.filter(|(percent, _, answer)| {
         let is_cache = answer.has_maxmemory && answer.evicts_any_key && writes == 0;
         *percent >= if is_cache { CACHE_PERCENT_MAX } else { MEMORY_PERCENT_MAX } || Some(*percent) == highest

@@ -75,7 +75,7 @@ impl ClientMix {
         Some(Estimate {
             mean_ms: total_ms / self.commands() as f64,
             region_gb: can_project.then_some(region_gb),
-            cost: cost.filter(|_| can_project),
+            cost: if can_project { cost } else { None },
         })
     }
 }
@@ -185,7 +185,9 @@ async fn advise_one(
             let Ok(shards) = cluster.predict(name, &placement, database.spread).await else { continue };
             let model = PlacementModel { shards: &shards, ..current };
             let estimate = mix.estimate(&model, follower_reads).filter(|estimate| estimate.beats(now));
-            if let Some(estimate) = estimate.filter(|_| survived(&model) >= survived(&current)) {
+            if let Some(estimate) = estimate
+                && survived(&model) >= survived(&current)
+            {
                 let sample = &mix.regions[region];
                 let percent = (sample.reads + sample.writes) * 100 / mix.commands();
                 let gain = estimate.compared_with(now, evidence);

@@ -25,11 +25,6 @@ pub(crate) fn check(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {
         let remedy = "generate a secret with `openssl rand -hex 32`, rotate to it, and remove the example from all nodes";
         findings.push(Finding::new("example_secret", Critical, "cluster secret", text, remedy));
     }
-    if statuses().any(|status| status.has_comment_secret) {
-        let text = "a node accepts a line that begins with # as a cluster secret, and such a line may be easy to guess";
-        let remedy = "rotate to a file without that line";
-        findings.push(Finding::new("comment_secret", Critical, "cluster secret", text, remedy));
-    }
     if is_stored || is_set {
         let text =
             "anybody who has read the manual and reaches a client port can log in to the database `default`";

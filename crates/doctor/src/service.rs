@@ -32,13 +32,7 @@ pub(crate) fn check(evidence: &Evidence<'_>, database: &Database, minute: &Datab
             .ok()
             .map(|at| &step.databases[at]);
         if let Some(own) = own.filter(|own| own.commands > 0 || own.errors > 0) {
-            let sum = steps.entry(*start_ms).or_default();
-            sum.add(own);
-            // Earlier versions do not report the codes, so their other errors may all be routine.
-            if own.by_error.is_empty() {
-                let unnamed = failed(own).saturating_sub(own.unavailable);
-                sum.routine_errors = sum.routine_errors.saturating_add(unnamed);
-            }
+            steps.entry(*start_ms).or_default().add(own);
         }
     }
     let steps: Vec<DatabaseSample> = steps.into_values().rev().take(STEPS_JUDGED).collect();
@@ -49,7 +43,9 @@ pub(crate) fn check(evidence: &Evidence<'_>, database: &Database, minute: &Datab
 fn lasting(steps: &[DatabaseSample], is_bad: impl Fn(&DatabaseSample) -> bool) -> Option<DatabaseSample> {
     let bad: Vec<&DatabaseSample> = steps.iter().filter(|step| is_bad(step)).collect();
     let mut sum = DatabaseSample::default();
-    bad.iter().for_each(|step| sum.add(step));
+    for step in bad.iter() {
+        sum.add(step);
+    }
     // Otherwise the end of a cause would uncover its past effects as a new finding.
     let has_ended = |newest: &DatabaseSample| {
         !is_bad(newest) && bad.iter().any(|step| newest.commands >= step.commands / 2)

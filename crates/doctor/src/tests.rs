@@ -251,8 +251,6 @@ fn the_production_checklist_finds_machines_that_do_not_fit_together() {
         reports.node(node).version = version.to_owned();
     }
     reports.node(3).accepts_plaintext = true;
-    reports.node(3).has_comment_secret = true;
-    assert_eq!(reports.findings(), ["critical: a comment in the file of the cluster secret is a secret"]);
     let expected =
         ["memory", "architectures", "versions", "TLS between nodes", "node_tls", "endpoints", "backups"];
     assert_eq!(warnings(&reports, 5), expected);

@@ -88,8 +88,11 @@ impl Drill {
         };
         let target = target::find(kind, options.target.as_deref(), &health)?;
         let degraded = health.fault.as_ref().map(|fault| format!("the cluster is degraded: {fault}"));
-        let lost_quorum = || target::lost_quorum(&target, &health).filter(|_| kind != DrillKind::SlowDisk);
-        if let Some(reason) = degraded.or_else(lost_quorum).filter(|_| !options.force) {
+        let lost_quorum =
+            || if kind != DrillKind::SlowDisk { target::lost_quorum(&target, &health) } else { None };
+        if let Some(reason) = degraded.or_else(lost_quorum)
+            && !options.force
+        {
             return Err(DrillError::Unsafe(reason));
         }
         let faults = FaultInjector::new(&health.map, seed.pool())?;

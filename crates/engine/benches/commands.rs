@@ -113,7 +113,9 @@ fn filled() -> Engine {
     encode(&mut load, &["FUNCTION", "LOAD", LIBRARY]);
     apply(&mut engine, &entry(&load, 1));
     for (_, words) in FILL {
-        batches(words).iter().for_each(|batch| apply(&mut engine, &entry(batch, BATCH)));
+        for batch in batches(words).iter() {
+            apply(&mut engine, &entry(batch, BATCH));
+        }
     }
     engine
 }

@@ -1,8 +1,8 @@
 //! Holds a shard's part of the continuous archive: which databases it records, and how far the records are uploaded.
 //!
 //! The state is replicated, so all replicas record the same databases from the same entry on, and a new leader knows where
-//! to go on. A shard records every database but those that are named, so a database that is created here or moves
-//! here is recorded from its first write. Since format 5.
+//! to go on. A shard records every database but those that are named, so a database that is created here or moves here is
+//! recorded from its first write.
 
 mod lineage;
 mod run;
@@ -50,7 +50,7 @@ pub struct ArchiveState {
     /// The log index of the entry that has last changed the scope or the timeline.
     pub scope_index: u64,
     /// Identifies one unbroken history of the log. It grows with every change of generation but a handover, and with every
-    /// recovery, by a random step since format 6. 0 if the shard has never had an archive.
+    /// recovery, by a random step. 0 if the shard has never had an archive.
     pub timeline: u64,
     /// The log index up to which the timeline is uploaded, or recorded as a gap.
     pub archived: u64,
@@ -62,7 +62,7 @@ pub struct ArchiveState {
     pub needs_base: bool,
     /// The history that the entries from `archived` on belong to.
     pub lineage: Lineage,
-    /// The highest id of a database that an entry has had commands for, also without an archive. Since format 7.
+    /// The highest id of a database that an entry has had commands for, also without an archive.
     pub newest_database: DatabaseId,
     /// No entry up to `archived` has commands for a database with a higher id. Ids grow with every new database, so this shows
     /// that such a one was still empty, whatever the clocks say.
@@ -79,7 +79,7 @@ pub enum ArchiveOrder {
         /// The scope that this map asks for.
         scope: ArchiveScope,
     },
-    /// Like `Configure`, but a new generation [continues](meridian_topology::Backups::continues) the timeline. Since format 8.
+    /// Like `Configure`, but a new generation [continues](meridian_topology::Backups::continues) the timeline.
     HandOver {
         /// The epoch of the cluster map.
         epoch: u64,
@@ -138,7 +138,9 @@ impl ArchiveState {
         orders: Vec<ArchiveOrder>,
         fences: Vec<(DatabaseId, Fence)>,
     ) {
-        orders.into_iter().for_each(|order| self.obey(order, entry));
+        for order in orders.into_iter() {
+            self.obey(order, entry);
+        }
         if !self.is_on() {
             self.lineage = Lineage::default();
         } else if self.branches_at(entry) {

@@ -2,11 +2,11 @@
 //!
 //! A transaction or a script counts as one command. All measures are logical (elements, bytes of data), so they are
 //! equal on all replicas. A command is rejected *before* it changes anything. In a transaction or script, that is a
-//! [refusal](Meter::refusal), which stops its trial; before format 7, it is an error of the inner command. [`cost`] prices arguments and replies, [`tally`] counts the work of the data
+//! [refusal](Meter::refusal), which stops its trial. [`cost`] prices arguments and replies, [`tally`] counts the work of
+//! the data
 //! structures, and [`throttle`] bounds a whole log entry.
 
 pub(crate) mod cost;
-mod price_list;
 pub(crate) mod tally;
 pub(crate) mod throttle;
 
@@ -174,10 +174,8 @@ struct Admission {
 #[derive(Debug)]
 pub(crate) struct Meter {
     limits: Cell<CommandLimits>,
-    /// Whether the format lets the data structures charge.
-    is_metering: bool,
-    /// Whether the format stops a script or a transaction at its first refusal.
-    stops: bool,
+    /// The format of the log entry; the newest outside the log.
+    format: Format,
     /// Whether a handler is running, whose charges are in the [`tally`] and not yet in `work`.
     is_running: Cell<bool>,
     work: Cell<u64>,
@@ -199,8 +197,7 @@ impl Meter {
     pub(crate) fn new(format: Format, limits: CommandLimits, on_long: Option<fn()>) -> Meter {
         Meter {
             limits: Cell::new(limits),
-            is_metering: format.has(Feature::MeteredData),
-            stops: format.has(Feature::AtomicStops),
+            format,
             is_running: Cell::new(false),
             work: Cell::new(0),
             replied: Cell::new(0),
@@ -237,17 +234,16 @@ impl Meter {
         outcome
     }
 
-    /// Whether a [refusal](Meter::refusal) stops a script or a transaction, which it does from format 7 on.
     #[inline]
-    pub(crate) fn stops(&self) -> bool {
-        self.stops
+    pub(crate) fn format(&self) -> Format {
+        self.format
     }
 
     /// Records that the current command has run into a limit, and returns `error`. Every limit that Redis does not have
     /// must pass through here, so that no script continues without one of its writes.
     #[cold]
     pub(crate) fn refuse(&self, limit: Limit, error: ReplyError) -> ReplyError {
-        if self.stops {
+        if self.format.has(Feature::AtomicStops) {
             self.refused.set(true);
             let mut refusal = self.refusal.borrow_mut();
             // A script's own error for the same limit says more than that of its last call.
@@ -258,8 +254,7 @@ impl Meter {
         error
     }
 
-    /// The first limit into which the current command or one of its inner commands has run, and the last error for it. Always
-    /// `None` before format 7.
+    /// The first limit into which the current command or one of its inner commands has run, and the last error for it.
     #[inline]
     pub(crate) fn refusal(&self) -> Option<(Limit, ReplyError)> {
         if self.refused.get() { self.refusal.borrow().clone() } else { None }
@@ -268,12 +263,6 @@ impl Meter {
     /// Whether any limits apply. Without limits, prices need not be calculated.
     pub(crate) fn is_enforced(&self) -> bool {
         self.limits().work != u64::MAX
-    }
-
-    /// Whether the data structures charge for their work, which they do from format 6 on.
-    #[inline]
-    pub(crate) fn is_metering(&self) -> bool {
-        self.is_metering
     }
 
     /// Runs the handler of an admitted command, and charges the work and the memory of the data structures.
@@ -414,23 +403,22 @@ impl Meter {
         }
     }
 
-    /// Checks that the budget has room for work that a data structure is about to do. Before format 6, also charges
-    /// it.
+    /// Checks that the budget has room for work that a data structure is about to do. Without
+    /// [`Feature::MeteredData`], also charges it.
     ///
     /// # Errors
     /// Fails if the work exceeds the remaining budget.
     pub(crate) fn expect(&self, units: usize) -> Result<(), ReplyError> {
-        match self.is_metering {
-            true if units as u64 >= self.left() && self.is_enforced() => Err(self.exhaust()),
-            true => Ok(()),
-            false => self.spend(units),
+        if !self.format.has(Feature::MeteredData) {
+            return self.spend(units);
         }
+        if units as u64 >= self.left() && self.is_enforced() { Err(self.exhaust()) } else { Ok(()) }
     }
 
     /// Like [`Meter::spend`], but may exceed the limit by half, so that the cheap commands of a transaction still run
     /// after an expensive one has failed, as they would in Redis.
     #[inline]
-    fn spend_reserve(&self, units: usize) -> Result<(), ReplyError> {
+    pub(crate) fn spend_reserve(&self, units: usize) -> Result<(), ReplyError> {
         if self.work.get().saturating_add(units as u64) > with_reserve(self.limits().work) {
             return Err(self.exhaust());
         }
@@ -486,7 +474,13 @@ impl Meter {
         } else {
             (Limit::Memory, " The limit follows from command-max-memory.")
         };
-        self.refuse(limit, ReplyError::too_much_growth(growth, if self.stops { origin } else { "" }))
+        self.refuse(
+            limit,
+            ReplyError::too_much_growth(
+                growth,
+                if self.format.has(Feature::AtomicStops) { origin } else { "" },
+            ),
+        )
     }
 
     /// Charges data before it is added, and the work of writing it.

@@ -2,8 +2,8 @@
 //! identically up to that index.
 //!
 //! The hash covers replies, the locations of changed keys, the arguments of scripts' writes, the work charged to
-//! commands, the random numbers drawn, and the steps of slot moves. It starts with the first entry of format 5,
-//! and restarts at every `CHECK`. It is replicated state, and part of snapshots.
+//! commands, the random numbers drawn, and the steps of slot moves. It restarts at every `CHECK`. It is replicated state,
+//! and part of snapshots.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

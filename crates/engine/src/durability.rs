@@ -1,5 +1,5 @@
-//! Holds a shard's durability and its last loss of writes. They are replicated, so that a new leader with a stale cluster map
-//! neither lowers the one nor omits to report the other. Since format 6.
+//! Holds a shard's durability and its last loss of writes. They are replicated, so that a new leader with a stale cluster
+//! map neither lowers the one nor omits to report the other.
 
 use meridian_topology::{Durability, Epoch, WriteLoss};
 

@@ -83,7 +83,7 @@ pub struct Applied {
     pub lazy_free: LazyFree,
     /// Whether a database has overrun its budget. Its expensive commands are deferred until an entry readmits them.
     pub overrun: bool,
-    /// The databases of which a command, a script or a transaction has run into a limit. Since format 7.
+    /// The databases of which a command, a script or a transaction has run into a limit.
     pub refused: Vec<DatabaseId>,
     /// Units of work that the entry's commands were charged.
     pub work: u64,
@@ -490,7 +490,7 @@ impl Engine {
         digest(&self.store, &self.sessions, self.time_ms)
     }
 
-    /// The rolling hash over the outcomes of the entries so far. `None` before the first entry of format 5.
+    /// The rolling hash over the outcomes of the entries so far. `None` until an entry has started it.
     pub fn rolling_hash(&self) -> Option<u64> {
         self.store.shared.chain.get()
     }
@@ -565,8 +565,7 @@ impl Engine {
         self.store.begin_snapshot();
         let walk =
             Walk::begin(self.time_ms, self.index, &self.store.databases, &self.store.shared, &self.sessions);
-        let walk = walk.in_pieces(self.store.shared.format.has(Feature::ChunkedValues));
-        self.store.shared.walks.begin_whole(walk);
+        self.store.shared.walks.begin_whole(walk.in_pieces());
     }
 
     /// The next chunk of the snapshot in progress, of about `budget` bytes; `None` after the last chunk, or if there
@@ -583,10 +582,9 @@ impl Engine {
         chunk
     }
 
-    /// The databases whose keys the last chunk has. Empty in a format whose snapshot files cannot name them.
+    /// The databases whose keys the last chunk has.
     pub fn snapshot_chunk_owners(&mut self) -> Vec<OwnedBytes> {
-        let is_known = self.store.shared.format.has(Feature::Compression);
-        let walk = self.store.shared.walks.get(WHOLE).filter(|_| is_known);
+        let walk = self.store.shared.walks.get(WHOLE);
         walk.map(|walk| walk.last_owners().to_vec()).unwrap_or_default()
     }
 

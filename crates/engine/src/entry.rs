@@ -2,10 +2,8 @@
 //!
 //! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64 | real time u64 | claims u32 | session u64 per
 //! claim`, then per section `database u32 | session u64 | first_sequence u64 | watermark u64 | count u32 | slot version
-//! u64 | lane u32 | length u32 | command records`. Format 1 has no slot version and no lane, formats 1 to 4 have no
-//! `admitted` (see [`Builder::admit`]), formats 1 to 5 have no claims (see [`Builder::claim`]), and formats 1 to 7 have no
-//! real time (see [`Builder::real_time`]). From format 6 on, the highest bit of `count` marks a section of
-//! [`Builder::recorded_section`].
+//! u64 | lane u32 | length u32 | command records`. Format 7 has no real time (see [`Builder::real_time`]), and
+//! `legacy/entry.rs` has the older layouts. The highest bit of `count` marks a section of [`Builder::recorded_section`].
 //! An entry without sections is a tick: it only advances time. The leader encodes an entry once, and the bytes are the
 //! same on disk and on every replica.
 //!
@@ -16,16 +14,18 @@ use bytes::Bytes;
 use meridian_command::wire::Records;
 use meridian_topology::{DatabaseId, Feature, Format};
 
-use crate::RealTime;
+use crate::{RealTime, legacy};
 
 /// Bytes of format, time and seed: the same in every format.
-const HEADER_BYTES: usize = 17;
+pub(crate) const HEADER_BYTES: usize = 17;
 /// The number of claims that stands for all sessions.
 const ALL_CLAIMED: u32 = u32::MAX;
 /// The real time of an entry that keeps that of the previous one.
 const SAME_REAL_TIME: u64 = u64::MAX;
 /// The bit of a section's count that marks its changes as recorded.
 const RECORDED: u32 = 1 << 31;
+/// Encoded size of a section's header in bytes, including the field for the commands' length.
+const SECTION_HEAD_BYTES: usize = 48;
 /// The most sessions that an entry can name in [`Builder::claim`].
 pub const CLAIMS_MAX: usize = 16 << 10;
 
@@ -36,10 +36,7 @@ pub(crate) fn format_byte(format: Format) -> u8 {
 
 /// Size of the header in bytes, without the sessions of its claims.
 fn header_bytes(format: Format) -> usize {
-    HEADER_BYTES
-        + 8 * usize::from(format.has(Feature::Budgets))
-        + 8 * usize::from(format.has(Feature::RealTimes))
-        + 4 * usize::from(format.has(Feature::ClaimedWaiters))
+    HEADER_BYTES + 12 + 8 * usize::from(format.has(Feature::RealTimes))
 }
 
 /// Why this build cannot apply an entry.
@@ -91,7 +88,7 @@ pub struct SectionHead {
     pub count: u32,
     /// The database's slot version with which the commands were planned; 0 if unknown.
     pub slot_version: u64,
-    /// Identifies the client connection; 0 for none. From format 5 on, a section with a lane may be deferred.
+    /// Identifies the client connection; 0 for none. A section with a lane may be deferred.
     pub lane: u32,
 }
 
@@ -111,7 +108,7 @@ impl Builder {
     /// Starts an empty entry in `format`, the format that the cluster writes.
     pub fn with_format(format: Format, header: Header) -> Builder {
         let mut bytes = Vec::with_capacity(header_bytes(format));
-        bytes.push(format_byte(format));
+        bytes.push(format_byte(format.raised_to(Format::PREVIOUS)));
         bytes.extend_from_slice(&header.time_ms.to_le_bytes());
         bytes.extend_from_slice(&header.seed.to_le_bytes());
         bytes.resize(header_bytes(format), 0xff);
@@ -126,13 +123,11 @@ impl Builder {
     /// Readmits the expensive commands of databases that overran their budget in entries up to `index`. Without this
     /// call, the entry readmits all databases.
     pub fn admit(&mut self, index: u64) {
-        if self.format.has(Feature::Budgets) {
-            self.bytes[HEADER_BYTES..HEADER_BYTES + 8].copy_from_slice(&index.to_le_bytes());
-        }
+        self.bytes[HEADER_BYTES..HEADER_BYTES + 8].copy_from_slice(&index.to_le_bytes());
     }
 
-    /// Sets the relation of the shard's time to the real time, from this entry on. Without this call, and before format 8,
-    /// the entry keeps it.
+    /// Sets the relation of the shard's time to the real time, from this entry on. Without this call, the entry
+    /// keeps it.
     pub fn real_time(&mut self, real_time: RealTime) {
         if self.format.has(Feature::RealTimes) {
             self.bytes[HEADER_BYTES + 8..][..8].copy_from_slice(&real_time.to_bits().to_le_bytes());
@@ -140,14 +135,11 @@ impl Builder {
     }
 
     /// Lets the entry serve only the blocked clients of these sessions, at most [`CLAIMS_MAX`] of them. Without this
-    /// call, and before format 6, it serves those of all sessions.
+    /// call, it serves those of all sessions.
     ///
     /// # Panics
     /// If the entry already has claims or a section.
     pub fn claim(&mut self, sessions: impl Iterator<Item = u64>) {
-        if !self.format.has(Feature::ClaimedWaiters) {
-            return;
-        }
         let end = header_bytes(self.format);
         assert_eq!(self.bytes.len(), end, "claims follow the header");
         let mut count = 0_u32;
@@ -161,7 +153,7 @@ impl Builder {
     /// Reserves room for exactly this many sections and bytes of commands. The log keeps its newest entries in memory,
     /// including any spare capacity.
     pub fn reserve(&mut self, sections: usize, commands: usize) {
-        self.bytes.reserve_exact(sections * SectionHead::bytes(self.format) + commands);
+        self.bytes.reserve_exact(sections * SECTION_HEAD_BYTES + commands);
     }
 
     /// Appends a section. `commands` must have passed [`check_commands`] with the head's count.
@@ -169,25 +161,23 @@ impl Builder {
         self.put_section(head, commands, 0);
     }
 
-    /// Appends a section of a database whose changes the leader [records](crate::Engine::record_changes). From format 6
-    /// on, its commands pay for their change records, on every replica.
+    /// Appends a section of a database whose changes the leader [records](crate::Engine::record_changes). Its
+    /// commands pay for their change records, on every replica.
     pub fn recorded_section(&mut self, head: SectionHead, commands: &[u8]) {
-        self.put_section(head, commands, if self.format.has(Feature::MeteredData) { RECORDED } else { 0 });
+        self.put_section(head, commands, RECORDED);
     }
 
     fn put_section(&mut self, head: SectionHead, commands: &[u8], flags: u32) {
         let length =
             u32::try_from(commands.len()).expect("a section is bounded far below 4 GiB by its sender");
-        self.bytes.reserve(SectionHead::bytes(self.format) + commands.len());
+        self.bytes.reserve(SECTION_HEAD_BYTES + commands.len());
         self.bytes.extend_from_slice(&head.database.0.to_le_bytes());
         self.bytes.extend_from_slice(&head.session.to_le_bytes());
         self.bytes.extend_from_slice(&head.first_sequence.to_le_bytes());
         self.bytes.extend_from_slice(&head.watermark.to_le_bytes());
         self.bytes.extend_from_slice(&(head.count | flags).to_le_bytes());
-        if self.format.has(Feature::Lanes) {
-            self.bytes.extend_from_slice(&head.slot_version.to_le_bytes());
-            self.bytes.extend_from_slice(&head.lane.to_le_bytes());
-        }
+        self.bytes.extend_from_slice(&head.slot_version.to_le_bytes());
+        self.bytes.extend_from_slice(&head.lane.to_le_bytes());
         self.bytes.extend_from_slice(&length.to_le_bytes());
         self.bytes.extend_from_slice(commands);
     }
@@ -204,17 +194,23 @@ impl Builder {
 
     /// Returns the encoded entry.
     pub fn finish(self) -> Bytes {
-        Bytes::from(self.bytes)
+        if self.format.includes(Format::PREVIOUS) {
+            self.bytes.into()
+        } else {
+            legacy::entry::downgraded(&self.bytes, self.format).into()
+        }
     }
 }
 
 /// Whether an entry is a tick: it has no sections, so no client waits for its reply.
 pub fn is_tick(entry: &[u8]) -> bool {
-    let Some(format) = entry.first().map(|format| Format::from(u32::from(*format))) else { return false };
-    let Some((header, rest)) = entry.split_at_checked(header_bytes(format)) else { return false };
-    let claims = header.last_chunk().filter(|_| format.has(Feature::ClaimedWaiters));
-    let claims = claims.map(|count| u32::from_le_bytes(*count)).filter(|count| *count != ALL_CLAIMED);
-    rest.len() as u64 == 8 * u64::from(claims.unwrap_or(0))
+    Entry::parse_header(entry).is_ok_and(|entry| entry.sections.is_empty())
+}
+
+/// The format of an entry. `None` for one without a time, which a recovery writes in whichever format it can.
+pub fn format_of(entry: &[u8]) -> Option<Format> {
+    let entry = Entry::parse_header(entry).ok()?;
+    (entry.header.time_ms != 0).then_some(entry.format)
 }
 
 /// The seed in the header of an entry.
@@ -268,13 +264,6 @@ pub fn check_commands(commands: &[u8], count: u32) -> bool {
     }) && seen == u64::from(count)
 }
 
-impl SectionHead {
-    /// Encoded size of a section's header in bytes, including the field for the commands' length.
-    fn bytes(format: Format) -> usize {
-        if format.has(Feature::Lanes) { 48 } else { 36 }
-    }
-}
-
 /// A parsed entry. The framing of its sections has been validated, but their commands have not.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry<'a> {
@@ -287,12 +276,19 @@ pub(crate) struct Entry<'a> {
     pub(crate) real_time: Option<RealTime>,
     /// The sessions whose blocked clients the entry may serve, little endian; `None` for all. Set by [`Builder::claim`].
     pub(crate) claims: Option<&'a [[u8; 8]]>,
-    sections: &'a [u8],
+    pub(crate) sections: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
     /// Parses the header and validates the framing of all sections, so that a damaged entry changes nothing.
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Entry<'a>, CorruptEntry> {
+        let entry = Entry::parse_header(bytes)?;
+        let mut sections = entry.sections();
+        while sections.next()?.is_some() {}
+        Ok(entry)
+    }
+
+    fn parse_header(bytes: &'a [u8]) -> Result<Entry<'a>, CorruptEntry> {
         let mut rest = bytes;
         let number = u8::from_le_bytes(take(&mut rest)?);
         let format = Format::known(number.into()).ok_or(CorruptEntry::Format(number))?;
@@ -300,19 +296,18 @@ impl<'a> Entry<'a> {
             time_ms: u64::from_le_bytes(take(&mut rest)?),
             seed: u64::from_le_bytes(take(&mut rest)?),
         };
-        let admitted =
-            if format.has(Feature::Budgets) { u64::from_le_bytes(take(&mut rest)?) } else { u64::MAX };
+        if !format.has(Feature::ClaimedWaiters) {
+            return legacy::entry::parse_rest(format, header, rest);
+        }
+        let admitted = u64::from_le_bytes(take(&mut rest)?);
         let bits = if format.has(Feature::RealTimes) {
             u64::from_le_bytes(take(&mut rest)?)
         } else {
             SAME_REAL_TIME
         };
         let real_time = (bits != SAME_REAL_TIME).then(|| RealTime::from_bits(bits));
-        let claims = if format.has(Feature::ClaimedWaiters) { take_claims(&mut rest)? } else { None };
-        let entry = Entry { format, header, admitted, real_time, claims, sections: rest };
-        let mut sections = entry.sections();
-        while sections.next()?.is_some() {}
-        Ok(entry)
+        let claims = take_claims(&mut rest)?;
+        Ok(Entry { format, header, admitted, real_time, claims, sections: rest })
     }
 
     /// Iterates over the sections.
@@ -353,7 +348,7 @@ impl<'a> Sections<'a> {
             head.slot_version = u64::from_le_bytes(take(rest)?);
             head.lane = u32::from_le_bytes(take(rest)?);
         }
-        self.is_recorded = head.count >= RECORDED && self.format.has(Feature::MeteredData);
+        self.is_recorded = head.count >= RECORDED;
         if self.is_recorded {
             head.count -= RECORDED;
         }
@@ -403,13 +398,16 @@ mod tests {
             assert!(builder.is_empty());
             builder.section(whole, b"abc");
             let bytes = builder.finish();
-            assert_eq!(bytes.len(), header_bytes(format) + SectionHead::bytes(format) + 3);
+            let wanted = [56, 68, 68, 68, 76, 80, 80, 88][format.number() as usize - 1];
+            assert_eq!(bytes.len(), wanted);
             let entry = Entry::parse(&bytes).unwrap();
             assert_eq!((entry.format, entry.header), (format, header));
             let mut sections = entry.sections();
             assert_eq!(sections.next(), Ok(Some((head, &b"abc"[..]))));
             assert_eq!(sections.next(), Ok(None));
-            for cut in (0..bytes.len()).filter(|cut| *cut != header_bytes(format)) {
+            for cut in
+                (0..bytes.len()).filter(|cut| *cut != Builder::with_format(format, header).finish().len())
+            {
                 assert_eq!(Entry::parse(&bytes[..cut]).err(), Some(CorruptEntry::Malformed), "cut at {cut}");
             }
         }

@@ -15,7 +15,7 @@ use meridian_command::settings::eviction::{Order, Policy};
 use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, slot_of};
 
 use crate::{
-    keyspace::{Due, KEYS, Keyspace, OwnSettings, Record, Store},
+    keyspace::{Due, KEYS, Keyspace, OwnSettings, Store, StoredKey},
     local::Local,
     random::Random,
 };
@@ -30,7 +30,7 @@ const LOOKS_PER_SAMPLE: usize = 16;
 const TRIES: usize = 8;
 
 /// Bytes of a key's entry in a table.
-const PLACE_BYTES: usize = size_of::<Record>();
+const PLACE_BYTES: usize = size_of::<StoredKey>();
 
 /// The values of `maxmemory` and `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,13 +176,13 @@ impl Evictor {
     fn next_due(&self, store: &Store, dues: &mut impl Iterator<Item = Due>) -> Option<(Name, usize)> {
         dues.find_map(|due| {
             let is_absent =
-                store.databases.get(&due.database).is_some_and(|known| known.home.lacks(due.place.slot));
+                store.databases.get(&due.database).is_some_and(|known| known.ownership.lacks(due.place.slot));
             if is_absent || !self.may_take_from(store, due.database) {
                 return None;
             }
             let table = keyspace(store, due.database, due.db_index)?.table(due.place.slot)?;
             // Keys with the same hash value may also have the same expiry time.
-            let expires = |record: &&Record| record.expiry() == Some(due.at_ms);
+            let expires = |record: &&StoredKey| record.expiry() == Some(due.at_ms);
             let mut found = table.iter_equal(due.place.hash).filter(expires).map(|record| {
                 (
                     Name { database: due.database, db_index: due.db_index, key: record.key().into() },
@@ -244,7 +244,7 @@ impl Evictor {
         if store
             .databases
             .get(&database)
-            .is_some_and(|known| !known.home.is_served() || !known.fence.is_open())
+            .is_some_and(|known| !known.ownership.is_served() || !known.fence.is_open())
         {
             return false;
         }
@@ -321,10 +321,11 @@ impl Evictor {
 
     /// Adds a key to the pool if it is a better candidate than the worst there. Returns whether it counts as a sample,
     /// which a key does not if it is found to be hidden, already chosen or already in the pool.
-    fn offer(&mut self, sampling: Sampling<'_>, record: &Record) -> bool {
+    fn offer(&mut self, sampling: Sampling<'_>, record: &StoredKey) -> bool {
         let Sampling { store, policy, database, db_index, now_ms } = sampling;
-        let home = store.databases.get(&database).map(|database| &database.home);
-        if home.is_some_and(|home| home.lacks_some() && home.lacks(slot_of(record.key()))) {
+        let ownership = store.databases.get(&database).map(|database| &database.ownership);
+        if ownership.is_some_and(|ownership| ownership.lacks_some() && ownership.lacks(slot_of(record.key())))
+        {
             return false;
         }
         let score = score(store, policy, database, record, now_ms);
@@ -352,12 +353,12 @@ fn own_settings(store: &Store, database: u32) -> Option<OwnSettings> {
     store.databases.get(&database)?.own_settings()
 }
 
-fn may_go(record: &Record, policy: Policy) -> bool {
+fn may_go(record: &StoredKey, policy: Policy) -> bool {
     !policy.volatile || record.expiry().is_some()
 }
 
 /// The eviction score of a key. Higher scores are evicted first.
-fn score(store: &Store, policy: Policy, database: u32, record: &Record, now_ms: u64) -> u64 {
+fn score(store: &Store, policy: Policy, database: u32, record: &StoredKey, now_ms: u64) -> u64 {
     let access = store.access_of(database);
     match policy.order {
         Order::Lru => u64::from(access.idle_s(Local::of(store), record, now_ms).unwrap_or(0)),
@@ -368,13 +369,13 @@ fn score(store: &Store, policy: Policy, database: u32, record: &Record, now_ms: 
 }
 
 /// Bytes that evicting a key frees.
-fn size_of_key(store: &Store, record: &Record) -> usize {
+fn size_of_key(store: &Store, record: &StoredKey) -> usize {
     record.heap_size().bytes(Local::of(store)) + PLACE_BYTES
 }
 
 /// Visits keys from a position on, wrapping around the keyspace, until `each` returns false or `looks_max` keys were
 /// visited. Returns the position at which it stopped.
-fn walk(keyspace: &Keyspace, from: Hand, looks_max: usize, mut each: impl FnMut(&Record) -> bool) -> Hand {
+fn walk(keyspace: &Keyspace, from: Hand, looks_max: usize, mut each: impl FnMut(&StoredKey) -> bool) -> Hand {
     let mut looks = 0;
     let mut goes_on = looks_max > 0;
     let (mut first, mut first_hash) = from;

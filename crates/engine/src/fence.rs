@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use meridian_command::{
     Access, Args, EngineCommand, ReplyError, ReplyWriter,
-    wire::{self, FollowState, KeyNumber, Record as Call},
+    wire::{self, FollowState, KeyNumber, Record},
 };
 use meridian_topology::{DatabaseMode, Feature, Fence, Format, ServerVersion};
 
@@ -99,7 +99,7 @@ pub(crate) fn refusal(
     fence: Fence,
     format: Format,
     token: Option<u64>,
-    call: &Call<'_>,
+    call: &Record<'_>,
 ) -> Option<ReplyError> {
     match token {
         None if fence.is_open() && fence.restriction.is_none() => None,
@@ -107,7 +107,12 @@ pub(crate) fn refusal(
     }
 }
 
-fn checked_refusal(fence: Fence, format: Format, token: Option<u64>, call: &Call<'_>) -> Option<ReplyError> {
+fn checked_refusal(
+    fence: Fence,
+    format: Format,
+    token: Option<u64>,
+    call: &Record<'_>,
+) -> Option<ReplyError> {
     let command = call.head.command;
     match (token, fence.mode) {
         (None, _) if !wire::needs_token(command) => None,

@@ -6,7 +6,7 @@
 
 use meridian_command::{
     Args, EngineCommand, Flags, ReplyError, ReplyWriter, Route,
-    wire::{self, FollowGroup, FollowHead, FollowState, Record as Call, Records},
+    wire::{self, FollowGroup, FollowHead, FollowState, Record, Records},
 };
 use meridian_topology::{DatabaseMode, Feature, LiveMigration, Slot, SlotRange, are_all_slots, slot_of};
 
@@ -175,10 +175,10 @@ fn check(writer: &mut Writer<'_>, records: &[u8]) -> Outcome {
         if writer.is_full() && may_grow || exceeds_quota(writer, command, call.args().as_slice()) {
             return Err(writer.refuse_for_memory(ReplyError::OUT_OF_MEMORY));
         }
-        let home = writer.home();
+        let ownership = writer.ownership();
         // A flush or a swap would also hit the keys of slots that are arriving, and its record would not name those.
         let hits_arrivals = has_lineage
-            && !home.hidden().is_empty()
+            && !ownership.hidden().is_empty()
             && matches!(
                 command,
                 EngineCommand::Flushall
@@ -187,7 +187,8 @@ fn check(writer: &mut Writer<'_>, records: &[u8]) -> Outcome {
                     | EngineCommand::FlushSlots
             );
         if hits_arrivals
-            || home.lacks_some() && call.find_map_key(|key| home.lacks(slot_of(key)).then_some(())).is_some()
+            || ownership.lacks_some()
+                && call.find_map_key(|key| ownership.lacks(slot_of(key)).then_some(())).is_some()
         {
             return Err(failure(&call, b"the shard does not serve its slot", false));
         }
@@ -195,7 +196,7 @@ fn check(writer: &mut Writer<'_>, records: &[u8]) -> Outcome {
     Ok(())
 }
 
-fn failure(call: &Call<'_>, reason: &[u8], is_damaged: bool) -> ReplyError {
+fn failure(call: &Record<'_>, reason: &[u8], is_damaged: bool) -> ReplyError {
     ReplyError::follow_failed(call.head.command.spec().name, call.find_map_key(Some), reason, is_damaged)
 }
 
@@ -205,8 +206,8 @@ pub(crate) fn flush_slots(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
     let range = |[a, b, c, d]: &[u8; 4]| Some(SlotRange { first: slot([*a, *b])?, last: slot([*c, *d])? });
     let (ranges, rest) = args[1].as_chunks();
     let slots = ranges.iter().map(range).collect::<Option<Vec<_>>>();
-    let slots =
-        slots.filter(|_| rest.is_empty() && writer.is_following()).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+    let slots = if rest.is_empty() && writer.is_following() { slots } else { None };
+    let slots = slots.ok_or(ReplyError::INTERNAL_MALFORMED)?;
     match (&args[0] == b"ALL", are_all_slots(&slots)) {
         (true, true) => writer.flush_all(),
         (false, true) => writer.flush(),

@@ -7,8 +7,7 @@
 //! snapshots.
 //!
 //! Records expire by log time. If a database exceeds [`COUNT_MAX`] or [`BYTES_MAX`], its oldest records are evicted
-//! early, but none within [`SURE_MS`]; new idempotency keys are then rejected instead. Before format 5, the databases
-//! of a shard shared these limits.
+//! early, but none within [`SURE_MS`]; new idempotency keys are then rejected instead.
 
 pub(crate) mod attempts;
 mod key_results;
@@ -134,7 +133,8 @@ impl IdempotencyRecords {
         true
     }
 
-    /// Makes room under limits for the whole shard, as entries before format 5 do. Returns false if that is not
+    /// Makes room under limits for the whole shard, as entries without a quota for each database do. Returns false if that
+    /// is not
     /// possible.
     pub(crate) fn make_room(&mut self, now_ms: u64) -> bool {
         while self.known.len() >= COUNT_MAX || self.bytes >= BYTES_MAX {

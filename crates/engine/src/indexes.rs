@@ -14,7 +14,7 @@ use meridian_topology::DatabaseId;
 
 use crate::{
     budget::tally,
-    keyspace::Record,
+    keyspace::StoredKey,
     local::Local,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
@@ -108,14 +108,14 @@ impl Catalogs {
         database: u32,
         db_index: u8,
         key: &[u8],
-        record: impl Fn() -> Option<&'r Record>,
+        record: impl Fn() -> Option<&'r StoredKey>,
     ) {
         if !self.databases.is_empty() && db_index == 0 {
             self.keep_covered(database, key, &record);
         }
     }
 
-    fn keep_covered<'r>(&self, database: u32, key: &[u8], record: &dyn Fn() -> Option<&'r Record>) {
+    fn keep_covered<'r>(&self, database: u32, key: &[u8], record: &dyn Fn() -> Option<&'r StoredKey>) {
         let Some(indexed) = self.databases.get(&database) else { return };
         let mut version = None;
         for (_, marks) in
@@ -153,7 +153,9 @@ impl Catalogs {
 
     /// Notes that any key of a numbered database may have changed.
     pub(crate) fn mark_all(&mut self, database: u32, db_index: u8) {
-        if let Some(indexed) = self.databases.get(&database).filter(|_| db_index == 0) {
+        if let Some(indexed) = self.databases.get(&database)
+            && db_index == 0
+        {
             tally::charge_unavoidable(indexed.price);
             indexed.marks.iter().for_each(|marks| marks.demand_rebuild());
             self.changed.push(DatabaseId(database));
@@ -170,7 +172,7 @@ impl Catalogs {
 
     /// About the memory that a key takes in indexes.
     pub(crate) fn bytes_of_key(&self, database: u32, db_index: u8, key: &[u8], _: Local) -> usize {
-        let indexed = self.of(database).filter(|_| db_index == 0);
+        let indexed = if db_index == 0 { self.of(database) } else { None };
         let indexes = indexed.iter().flat_map(|indexed| indexed.catalog.indexes().iter().zip(&indexed.marks));
         indexes.filter(|(index, _)| index.covers(key)).map(|(_, marks)| marks.bytes_per_document()).sum()
     }

@@ -5,6 +5,7 @@
 //! [`Table`] directly.
 
 mod access;
+mod before_change;
 mod expiry;
 mod indexing;
 mod own;
@@ -12,12 +13,12 @@ mod place;
 mod prefetch;
 mod reader;
 mod reclaim;
-mod record;
 mod scratch;
 #[expect(clippy::disallowed_methods, reason = "a segment measures and trims its own buffer")]
 mod segment;
 mod size;
 mod storage;
+mod stored_key;
 mod table;
 mod undo;
 mod work_limit;
@@ -45,11 +46,11 @@ pub(crate) use own::{Counts, OwnSettings};
 pub(crate) use place::{KeyLocation, Placing};
 pub(crate) use prefetch::{LocatedKeys, prefetch_keys};
 pub(crate) use reader::Reader;
-pub(crate) use record::Record;
 pub(crate) use scratch::ScratchStore;
 use size::Sizes;
 pub use size::{MovingBytes, Size};
 use storage::Storage;
+pub(crate) use stored_key::StoredKey;
 pub(crate) use table::{Position, Table};
 pub(crate) use work_limit::set_work_limit;
 use writer::Trial;
@@ -70,7 +71,7 @@ use crate::{
     real_time::RealTime,
     scripts::Scripts,
     settings::EngineSettings,
-    slot_move::{Home, SlotCopy},
+    slot_move::{Ownership, SlotCopy},
     snapshot::Walks,
     transaction::{KeyVersions, Transactions},
     verdict::Verdict,
@@ -269,7 +270,7 @@ impl Store {
         db_index: u8,
         slot: Slot,
         time_ms: u64,
-        record: Record,
+        record: StoredKey,
     ) -> bool {
         let place = self.shared.placing.of(record.key());
         let database = self.databases.entry(id).or_insert_with(|| Database::new(id));
@@ -316,7 +317,7 @@ pub(crate) struct Database {
     pub(crate) id: u32,
     keyspaces: [Option<Box<Keyspace>>; DB_COUNT as usize],
     settings: Option<OwnSettings>,
-    /// Units of work for one command, script or transaction; 0 if the shard's settings apply. Since format 7.
+    /// Units of work for one command, script or transaction; 0 if the shard's settings apply.
     pub(crate) max_work: u64,
     /// How accesses to its keys are recorded, if that differs from the shard's policy.
     access: Option<Arc<Access>>,
@@ -327,7 +328,7 @@ pub(crate) struct Database {
     script_log: Arc<LogLimit>,
     pub(crate) counts: Counts,
     /// Its slot move state: which slots this shard serves.
-    pub(crate) home: Home,
+    pub(crate) ownership: Ownership,
     /// Changed only by [`Database::set_fence`].
     pub(crate) fence: Fence,
     /// Empty unless the fence has a run.
@@ -358,7 +359,7 @@ impl Database {
             user_bytes: 0,
             script_log: Arc::default(),
             counts: Counts::default(),
-            home: Home::default(),
+            ownership: Ownership::default(),
             fence: Fence::default(),
             restore_progress: crate::fence::RestoreProgress::default(),
             sources: BTreeMap::new(),
@@ -380,7 +381,7 @@ impl Database {
     }
 
     /// Looks up a key, even an expired one, without recording an access.
-    pub(crate) fn stored(&self, db_index: u8, place: KeyLocation, key: &[u8]) -> Option<&Record> {
+    pub(crate) fn stored(&self, db_index: u8, place: KeyLocation, key: &[u8]) -> Option<&StoredKey> {
         let table = self.keyspace(db_index)?.table(place.slot)?;
         table.locate(place.hash, key).ok().map(|position| table.at(position))
     }
@@ -392,19 +393,19 @@ impl Database {
     /// Number of keys of a numbered database in hidden slots, which this shard does not serve.
     pub(crate) fn hidden_keys(&self, db_index: u8) -> usize {
         let keyspace = self.keyspace(db_index);
-        let hidden = self.home.hidden();
+        let hidden = self.ownership.hidden();
         // Fast path: hidden slots are rare.
         if hidden.is_empty() { 0 } else { keyspace.map_or(0, |keyspace| keyspace.keys_in(hidden)) }
     }
 
-    /// The slots whose keys clients must not see in a numbered database, in order: the hidden ones and, from format 6 on,
-    /// those of other shards if they hold stray keys.
+    /// The slots whose keys clients must not see in a numbered database, in order: the hidden ones and, those of other
+    /// shards if they hold stray keys.
     pub(crate) fn invisible_slots(&self, db_index: u8, format: Format) -> Cow<'_, [SlotRange]> {
-        let hidden = self.home.hidden();
-        if self.home.away.is_empty() || !format.has(Feature::StaleSurvivors) {
+        let hidden = self.ownership.hidden();
+        if self.ownership.away.is_empty() || !format.has(Feature::StaleSurvivors) {
             return hidden.into();
         }
-        let mut runs = self.home.foreign();
+        let mut runs = self.ownership.foreign();
         if self.keyspace(db_index).is_none_or(|keyspace| keyspace.keys_in(&runs) == 0) {
             return hidden.into();
         }
@@ -439,7 +440,7 @@ pub(crate) struct Keyspace {
     expiry_sum_ms: u128,
     /// Number of keys whose values have expiring parts, such as hash fields.
     expiring_parts: usize,
-    /// Number of keys for each [`record::OldestReader`].
+    /// Number of keys for each [`stored_key::OldestReader`].
     by_reader: [usize; 3],
     record_bytes: Footprint,
     /// Bytes of leaves and their tables.
@@ -555,7 +556,7 @@ impl Keyspace {
 
     /// Notes that a change of a value may have changed its oldest reader.
     #[inline]
-    fn reader_changed(&mut self, old: record::OldestReader, new: record::OldestReader) {
+    fn reader_changed(&mut self, old: stored_key::OldestReader, new: stored_key::OldestReader) {
         self.by_reader[old as usize] -= 1;
         self.by_reader[new as usize] += 1;
     }
@@ -655,7 +656,7 @@ impl Keyspace {
     }
 
     /// Removes a key from its table, and drops the table and the leaf if they become empty.
-    fn take(&mut self, slot: Slot, position: Position) -> Option<Record> {
+    fn take(&mut self, slot: Slot, position: Position) -> Option<StoredKey> {
         let (leaf, at) = split(slot);
         let place = &mut self.leaves[leaf];
         let found = place.as_mut()?;
@@ -685,7 +686,7 @@ impl Keyspace {
     }
 
     /// Inserts a new key at the position that a failed lookup returned.
-    fn put(&mut self, place: KeyLocation, position: Position, mut record: Record) {
+    fn put(&mut self, place: KeyLocation, position: Position, mut record: StoredKey) {
         self.keys += 1;
         self.expiring += usize::from(record.expiry().is_some());
         self.expiry_sum_ms += u128::from(record.expiry().unwrap_or_default());

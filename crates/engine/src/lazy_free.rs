@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    keyspace::{ExpiryEntry, Keyspace, Record},
+    keyspace::{ExpiryEntry, Keyspace, StoredKey},
     local::Local,
     value::Frozen,
 };
@@ -14,7 +14,7 @@ use crate::{
 /// Large values that were removed from the state. Dropping this frees them.
 #[derive(Debug, Default)]
 pub struct LazyFree {
-    records: Vec<Record>,
+    records: Vec<StoredKey>,
     /// Values that a snapshot has written, and of which it may have held the last reference.
     frozen: Vec<Frozen>,
     #[expect(clippy::vec_box, reason = "they come in boxes; unpacking would copy them")]
@@ -37,14 +37,14 @@ impl LazyFree {
     }
 
     /// Adds a record if it is large; a small one is freed immediately.
-    pub(crate) fn add(&mut self, record: Record) {
+    pub(crate) fn add(&mut self, record: StoredKey) {
         if record.is_large(LazyFree::local()) {
             self.records.push(record);
         }
     }
 
     /// Takes the value out of a record that is about to be overwritten, if it is large.
-    pub(crate) fn add_value_of(&mut self, record: &mut Record) {
+    pub(crate) fn add_value_of(&mut self, record: &mut StoredKey) {
         if record.is_large(LazyFree::local()) {
             self.records.push(record.take_large());
         }

@@ -24,6 +24,7 @@ mod indexes;
 mod key_watch;
 mod keyspace;
 mod lazy_free;
+mod legacy;
 mod local;
 mod observer;
 mod random;
@@ -79,9 +80,7 @@ pub use rdb::{
 };
 pub use real_time::RealTime;
 pub use running::RunningScripts;
-pub use slot_move::{
-    CopyPosition, NoSuchSlotMove, SlotAssignment, SlotCopyError, SlotMoveChunk, SlotMoveOrder, SlotMoveReply,
-};
+pub use slot_move::{CopyPosition, SlotAssignment, SlotCopyError, SlotMoveOrder, SlotMoveReply};
 pub use snapshot::{CorruptSnapshot, Restorer};
 pub use stats::{CallCount, DatabaseFigures, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
 pub use trace::{CallTrace, TracedKey};

@@ -31,7 +31,7 @@ pub(crate) use value::{NotRestored, extend, plain, price_of_encoding, restored};
 pub(crate) use write::write;
 
 /// The newest RDB version that is accepted in formats without arrays: that of Redis 7.4 and 8.0.
-const VERSION_MAX_BEFORE_ARRAYS: u16 = 12;
+pub(crate) const VERSION_MAX_BEFORE_ARRAYS: u16 = 12;
 
 /// The RDB version that is written by default: that of Redis 7.0.
 pub(crate) const VERSION: u16 = 10;
@@ -46,7 +46,7 @@ pub(crate) const VERSION_ARRAY: u16 = 14;
 pub(crate) const VERSION_MEMBER_EXPIRY: u16 = 17;
 
 /// The RDB version of Valkey 9.0. All versions from this one on are Valkey's.
-const VERSION_VALKEY: u16 = 80;
+pub(crate) const VERSION_VALKEY: u16 = 80;
 
 /// The size of the version and checksum after the value, in bytes.
 const FOOTER: usize = 10;
@@ -132,47 +132,47 @@ pub(crate) fn command_for(payload: &[u8]) -> Option<meridian_command::EngineComm
 }
 
 /// The RDB type codes, which precede each value.
-mod kind {
-    pub(super) const STRING: u8 = 0;
-    pub(super) const LIST: u8 = 1;
-    pub(super) const SET: u8 = 2;
-    pub(super) const ZSET: u8 = 3;
-    pub(super) const HASH: u8 = 4;
-    pub(super) const ZSET_2: u8 = 5;
-    pub(super) const MODULE_2: u8 = 7;
-    pub(super) const HASH_ZIPMAP: u8 = 9;
-    pub(super) const LIST_ZIPLIST: u8 = 10;
-    pub(super) const SET_INTSET: u8 = 11;
-    pub(super) const ZSET_ZIPLIST: u8 = 12;
-    pub(super) const HASH_ZIPLIST: u8 = 13;
-    pub(super) const LIST_QUICKLIST: u8 = 14;
-    pub(super) const STREAM_LISTPACKS: u8 = 15;
-    pub(super) const HASH_LISTPACK: u8 = 16;
-    pub(super) const ZSET_LISTPACK: u8 = 17;
-    pub(super) const LIST_QUICKLIST_2: u8 = 18;
-    pub(super) const STREAM_LISTPACKS_2: u8 = 19;
-    pub(super) const SET_LISTPACK: u8 = 20;
-    pub(super) const STREAM_LISTPACKS_3: u8 = 21;
+pub(crate) mod kind {
+    pub(crate) const STRING: u8 = 0;
+    pub(crate) const LIST: u8 = 1;
+    pub(crate) const SET: u8 = 2;
+    pub(crate) const ZSET: u8 = 3;
+    pub(crate) const HASH: u8 = 4;
+    pub(crate) const ZSET_2: u8 = 5;
+    pub(crate) const MODULE_2: u8 = 7;
+    pub(crate) const HASH_ZIPMAP: u8 = 9;
+    pub(crate) const LIST_ZIPLIST: u8 = 10;
+    pub(crate) const SET_INTSET: u8 = 11;
+    pub(crate) const ZSET_ZIPLIST: u8 = 12;
+    pub(crate) const HASH_ZIPLIST: u8 = 13;
+    pub(crate) const LIST_QUICKLIST: u8 = 14;
+    pub(crate) const STREAM_LISTPACKS: u8 = 15;
+    pub(crate) const HASH_LISTPACK: u8 = 16;
+    pub(crate) const ZSET_LISTPACK: u8 = 17;
+    pub(crate) const LIST_QUICKLIST_2: u8 = 18;
+    pub(crate) const STREAM_LISTPACKS_2: u8 = 19;
+    pub(crate) const SET_LISTPACK: u8 = 20;
+    pub(crate) const STREAM_LISTPACKS_3: u8 = 21;
     /// Hashes with expiring fields, as written by the release candidates of Redis 7.4. Valkey uses code 22 for its own
     /// format.
-    pub(super) const HASH_METADATA_EARLY: u8 = 22;
-    pub(super) const HASH_LISTPACK_EX_EARLY: u8 = 23;
-    pub(super) const HASH_VALKEY: u8 = 22;
-    pub(super) const HASH_METADATA: u8 = 24;
-    pub(super) const HASH_LISTPACK_EX: u8 = 25;
-    pub(super) const STREAM_LISTPACKS_4: u8 = 26;
-    pub(super) const STREAM_LISTPACKS_5: u8 = 27;
-    pub(super) const ARRAY: u8 = 28;
+    pub(crate) const HASH_METADATA_EARLY: u8 = 22;
+    pub(crate) const HASH_LISTPACK_EX_EARLY: u8 = 23;
+    pub(crate) const HASH_VALKEY: u8 = 22;
+    pub(crate) const HASH_METADATA: u8 = 24;
+    pub(crate) const HASH_LISTPACK_EX: u8 = 25;
+    pub(crate) const STREAM_LISTPACKS_4: u8 = 26;
+    pub(crate) const STREAM_LISTPACKS_5: u8 = 27;
+    pub(crate) const ARRAY: u8 = 28;
     /// Hashes that share their field names. A payload has the names, and a file refers to its templates.
-    pub(super) const HASH_TEMPLATE_LISTPACK: u8 = 29;
-    pub(super) const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
-    pub(super) const HASH_TEMPLATE_ARRAY: u8 = 31;
-    pub(super) const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
-    pub(super) const BITMAP: u8 = 33;
-    pub(super) const SET_LISTPACK_EX: u8 = 34;
-    pub(super) const SET_METADATA: u8 = 35;
+    pub(crate) const HASH_TEMPLATE_LISTPACK: u8 = 29;
+    pub(crate) const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
+    pub(crate) const HASH_TEMPLATE_ARRAY: u8 = 31;
+    pub(crate) const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
+    pub(crate) const BITMAP: u8 = 33;
+    pub(crate) const SET_LISTPACK_EX: u8 = 34;
+    pub(crate) const SET_METADATA: u8 = 35;
     /// Valkey's only type after [`HASH_VALKEY`], from which on its numbers are not those of Redis.
-    pub(super) const PATH_HASH_VALKEY: u8 = 23;
+    pub(crate) const PATH_HASH_VALKEY: u8 = 23;
 }
 
 /// The RDB encoding of module values. A module id consists of nine 6-bit characters and an

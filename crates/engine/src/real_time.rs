@@ -114,9 +114,10 @@ impl Translation {
         let expected = to.lead_ms() - from.lead_ms();
         let is_explained = expected.abs() <= RealTime::TOLERANCE_MS.into()
             || (difference - expected).abs() < difference.abs();
-        match is_explained && from.real_time != to.real_time {
-            true => Translation { from: from.real_time, to: to.real_time },
-            false => Translation::default(),
+        if is_explained && from.real_time != to.real_time {
+            Translation { from: from.real_time, to: to.real_time }
+        } else {
+            Translation::default()
         }
     }
 
@@ -135,7 +136,9 @@ impl Plain {
         match &mut self {
             Plain::Hash(fields) => fields.iter_mut().for_each(|(.., expiry)| *expiry = expiry.map(&convert)),
             Plain::ExpiringSet(members) => {
-                members.iter_mut().for_each(|(_, expiry)| *expiry = expiry.map(&convert))
+                for (_, expiry) in members.iter_mut() {
+                    *expiry = expiry.map(&convert);
+                }
             }
             _ => {}
         }

@@ -375,7 +375,9 @@ impl Scripts {
         let mut scripts: Vec<Script> = other.scripts.into_values().collect();
         scripts.sort_by_key(|script| script.run);
         let known = self.of_mut(database);
-        scripts.iter().for_each(|script| known.learn(&script.program, script.loaded));
+        for script in scripts.iter() {
+            known.learn(&script.program, script.loaded);
+        }
         Ok(())
     }
 

@@ -124,7 +124,7 @@ impl Sessions {
     pub(crate) fn admit(&mut self, head: &SectionHead, now_ms: u64) -> SectionAdmission {
         if head.session == 0 {
             // The progress of an expired session is unknown, so its tombstone counts as having overtaken the read.
-            let before = self.known.get(&head.watermark).filter(|_| head.first_sequence != 0);
+            let before = if head.first_sequence != 0 { self.known.get(&head.watermark) } else { None };
             let overtaken = before.is_some_and(|session| session.last >= head.first_sequence);
             return if overtaken {
                 SectionAdmission::Overtaken
@@ -169,7 +169,9 @@ impl Sessions {
 
     /// Caches the replies of a section that was executed from sequence number `first` on.
     pub(crate) fn remember(&mut self, session: u64, block: Block) {
-        if let Some(session) = self.known.get_mut(&session).filter(|_| block.count > 0) {
+        if let Some(session) = self.known.get_mut(&session)
+            && block.count > 0
+        {
             session.last = block.end() - 1;
             session.blocks.push_back(block);
         }

@@ -37,38 +37,38 @@ const SCRIPTS: u8 = 5;
 const WAITER_RETRIES: u8 = 6;
 /// Per-database settings; omitted if no database has any.
 const OWN_SETTINGS: u8 = 7;
-/// A run of idempotency records, possibly one of several; omitted if there are none. Since format 3.
+/// A run of idempotency records, possibly one of several; omitted if there are none.
 const IDEMPOTENCY_RECORDS: u8 = 16;
-/// The state of past and current slot moves; omitted if there is none. Since format 4.
+/// The state of past and current slot moves; omitted if there is none.
 const HOMES: u8 = 24;
-/// The fences of databases; omitted if none has had one. Since format 5.
+/// The fences of databases; omitted if none has had one.
 const FENCES: u8 = 25;
-/// The databases and sessions whose commands are deferred; omitted if there are none. Since format 5.
+/// The databases and sessions whose commands are deferred; omitted if there are none.
 const THROTTLE: u8 = 32;
-/// A piece of an item with one large record: `is last u8 | bytes`. Other items may appear between pieces. Since format 5.
+/// A piece of an item with one large record: `is last u8 | bytes`. Other items may appear between pieces.
 ///
 const PIECE: u8 = 33;
 
-/// The rolling hash (u64) and the verdict of the consistency checks; omitted until hashing has started. Since format 5.
+/// The rolling hash (u64) and the verdict of the consistency checks; omitted until hashing has started.
 ///
 const CONSISTENCY: u8 = 34;
-/// The state of the shard's archive; omitted if it has never had one. Since format 5.
+/// The state of the shard's archive; omitted if it has never had one.
 const ARCHIVE: u8 = 40;
-/// The lineage of the archive, after its state; omitted if it is empty. Since format 6.
+/// The lineage of the archive, after its state; omitted if it is empty.
 const LINEAGE: u8 = 41;
-/// The newest databases that the log has had, after the archive's state; omitted if that is `default`. Since format 7.
+/// The newest databases that the log has had, after the archive's state; omitted if that is `default`.
 const NEWEST_DATABASES: u8 = 42;
-/// The keys that wait for suspended clients; omitted if there are none. Since format 6.
+/// The keys that wait for suspended clients; omitted if there are none.
 const HELD_KEYS: u8 = 48;
-/// Prepared transactions with their locks, claims and outcomes; omitted if there are none. Since format 6.
+/// Prepared transactions with their locks, claims and outcomes; omitted if there are none.
 const TRANSACTIONS: u8 = 49;
-/// The durability and the last loss; omitted if the shard has always had the default. Since format 6.
+/// The durability and the last loss; omitted if the shard has always had the default.
 const DURABILITY: u8 = 50;
-/// The catalogs of search indexes. Since format 6.
+/// The catalogs of search indexes.
 const CATALOGS: u8 = 51;
-/// The limits of work of the databases that have their own; omitted if none has. Since format 7.
+/// The limits of work of the databases that have their own; omitted if none has.
 const WORK_LIMITS: u8 = 52;
-/// The recent changes of the databases that use WATCH. Follows [`KEY_WATCH`]. Since format 7.
+/// The recent changes of the databases that use WATCH. Follows [`KEY_WATCH`].
 const RECENT_CHANGES: u8 = 53;
-/// The relation of the shard's time to the real time; omitted if there is no lead. Since format 8.
+/// The relation of the shard's time to the real time; omitted if there is no lead.
 const REAL_TIME: u8 = 60;

@@ -208,7 +208,7 @@ fn keyspaces(store: &Store, database: &Database) -> impl Iterator<Item = Keyspac
     database.keyspaces().filter_map(move |(db_index, keyspace)| {
         let keys = database.visible_keys(db_index, store.shared.format);
         let expiries = store.shared.expiries.iter().map(|index| index.bytes_of(database.id, db_index));
-        (keys > 0 && database.home.is_served()).then(|| KeyspaceStats {
+        (keys > 0 && database.ownership.is_served()).then(|| KeyspaceStats {
             database: DatabaseId(database.id),
             db_index,
             keys,
@@ -226,15 +226,17 @@ fn of_database(store: &Store, id: u32, counts: &Counts) -> DatabaseStats {
     let (hits, misses) = counts.lookups.counts();
     // A database that another shard serves is counted there.
     let database = store.databases.get(&id);
-    let is_served = database.is_none_or(|database| database.home.is_served());
+    let is_served = database.is_none_or(|database| database.ownership.is_served());
     let size = if is_served { store.served_size(id) } else { Size::default() };
-    let keys =
-        database.filter(|database| is_served && database.home.lacks_some()).map_or(size.keys, |database| {
+    let keys = database.filter(|database| is_served && database.ownership.lacks_some()).map_or(
+        size.keys,
+        |database| {
             database
                 .keyspaces()
                 .map(|(db_index, _)| database.visible_keys(db_index, store.shared.format))
                 .sum()
-        });
+        },
+    );
     DatabaseStats {
         database: DatabaseId(id),
         data_bytes: size.bytes,

@@ -8,6 +8,7 @@ use meridian_command::{
     Args, ReplyError,
     wire::{self, ExecutionMode, Head, Records},
 };
+use meridian_topology::Feature;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
@@ -209,6 +210,6 @@ pub(crate) fn if_wanted(
 ) -> Outcome {
     let is_tried = writer.begin_wanted_trial(may_write);
     let outcome = run(writer);
-    let is_paid = writer.meter().stops();
+    let is_paid = writer.format().has(Feature::AtomicStops);
     if is_tried { writer.end_trial()?.apply(writer, is_paid).and(outcome) } else { outcome }
 }

@@ -38,7 +38,7 @@ pub struct Verdict {
     pub voters: u64,
     /// The other replicas replace their log up to this index with a snapshot, so that no replica replays those entries.
     pub snapshot_index: u64,
-    /// The start of the last check that ended a quarantine, with or without a rebuild. Since format 6.
+    /// The start of the last check that ended a quarantine, with or without a rebuild.
     pub reconciled_ms: u64,
 }
 
@@ -67,7 +67,9 @@ impl Verdict {
         }
         for nodes in [&self.compared, &self.quarantined, &self.pending] {
             put_varint(&mut out, nodes.len() as u64);
-            nodes.iter().for_each(|node| put_varint(&mut out, node.0));
+            for node in nodes.iter() {
+                put_varint(&mut out, node.0);
+            }
         }
         if is_reconciled {
             put_varint(&mut out, self.reconciled_ms);

@@ -64,7 +64,8 @@ impl ReplicationPoint {
         let [id, next] = args else { return Err(ReplyError::SYNTAX) };
         // The argument names the first byte that the replica lacks, counted from 1.
         let next = parse_i64(next).ok_or(ReplyError::NOT_AN_INTEGER)?;
-        let offset = u64::try_from(next).ok().and_then(|next| next.checked_sub(1)).filter(|_| id.len() == 40);
+        let offset =
+            if id.len() == 40 { u64::try_from(next).ok().and_then(|next| next.checked_sub(1)) } else { None };
         Ok(offset.map(|offset| ReplicationPoint { id: String::from_utf8_lossy(id).into_owned(), offset }))
     }
 }

@@ -40,7 +40,9 @@ impl MemoryPart {
     /// Records that this part now has `bytes`.
     pub(crate) fn hold(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
-        if let Some(total) = self.total.as_ref().filter(|_| before != bytes) {
+        if let Some(total) = self.total.as_ref()
+            && before != bytes
+        {
             let total = &mut *total.lock();
             total.bytes = total.bytes - before + bytes;
             total.account.hold(total.bytes);

@@ -65,7 +65,9 @@ impl Backlog {
 
     /// Discards the bytes before `offset`.
     fn trim(&mut self, offset: u64) {
-        while let Some(first) = self.pieces.front_mut().filter(|_| self.start < offset) {
+        while let Some(first) = self.pieces.front_mut()
+            && self.start < offset
+        {
             let bytes = usize::try_from(offset - self.start).unwrap_or(usize::MAX).min(first.len());
             first.advance(bytes);
             self.start += bytes as u64;
@@ -227,7 +229,9 @@ mod tests {
     #[test]
     fn a_backlog_is_trimmed_to_the_byte_and_never_beyond_its_end() {
         let mut backlog = Backlog::default();
-        ["abc", "defg"].into_iter().for_each(|piece| backlog.push(piece.into()));
+        for piece in ["abc", "defg"].into_iter() {
+            backlog.push(piece.into());
+        }
         for offset in [4, 2] {
             backlog.trim(offset);
             assert_eq!((backlog.start, Vec::from(backlog.pieces.clone()).concat()), (4, b"efg".to_vec()));

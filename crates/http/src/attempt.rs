@@ -54,9 +54,10 @@ fn is_repeatable(RequestCommands { writes, calls, .. }: &RequestCommands) -> boo
     let mut repetition = Repetition::default();
     writes.iter().all(|write| {
         let args = &write.words(calls)[write.name..];
-        match is_uniform {
-            true => Repetition::allows_alone(write.command, args),
-            false => repetition.allows(write.command, args),
+        if is_uniform {
+            Repetition::allows_alone(write.command, args)
+        } else {
+            repetition.allows(write.command, args)
         }
     }) && !reads_before_writing(writes, calls)
 }
@@ -95,7 +96,8 @@ pub(crate) fn attach(
     // Every response has a new token, so it tells one client's request from all others. Python's SDK shares its headers among
     // concurrent requests, so there a retry may have a later token.
     let keeps_token = headers.sdk.as_bytes().starts_with(b"@upstash/redis");
-    let token = headers.session_token.filter(|_| keeps_token).map_or(&[][..], HeaderValue::as_bytes);
+    let token =
+        if keeps_token { headers.session_token.map_or(&[][..], HeaderValue::as_bytes) } else { &[][..] };
     let credential = head.headers.get(AUTHORIZATION).map_or(&[][..], HeaderValue::as_bytes);
     let target = head.uri.path_and_query().map_or("", |target| target.as_str());
     let parts = [credential, token, target.as_bytes(), body];
@@ -117,7 +119,10 @@ pub(crate) fn attach(
 pub(crate) async fn admit(caller: &mut Caller, commands: &mut RequestCommands) -> Result<(), ReplyError> {
     let RequestCommands { writes, calls, .. } = commands;
     // A user who may not write must not reach the log.
-    match calls.attempt.take().filter(|_| writes.iter().any(|write| caller.may_call(&write.words(calls)))) {
+    let attempt = calls.attempt.take();
+    let may_write = attempt.is_some() && writes.iter().any(|write| caller.may_call(&write.words(calls)));
+    let attempt = if may_write { attempt } else { None };
+    match attempt {
         Some(attempt) => caller.admit(attempt).await,
         None => Ok(()),
     }

@@ -72,11 +72,10 @@ pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming
         return answer::error_as(StatusCode::FORBIDDEN, line.as_bytes());
     }
     let Some(matched) = matched else {
-        let (status, line) = match is_known_path {
-            false => (StatusCode::NOT_FOUND, "ERR there is no such path, see /v1/openapi.json"),
-            true => {
-                (StatusCode::METHOD_NOT_ALLOWED, "ERR method not allowed for this path, see /v1/openapi.json")
-            }
+        let (status, line) = if !is_known_path {
+            (StatusCode::NOT_FOUND, "ERR there is no such path, see /v1/openapi.json")
+        } else {
+            (StatusCode::METHOD_NOT_ALLOWED, "ERR method not allowed for this path, see /v1/openapi.json")
         };
         return answer::error_as(status, line.as_bytes());
     };
@@ -133,8 +132,10 @@ async fn execute_audited(request: ManageRequest, event: Event) -> Result<ManageO
         return work.await;
     }
     let (database, ids) = parameters.split_at(usize::from(route.path.contains("{name}")));
-    let database =
-        database.first().cloned().or_else(|| requested_name(body).filter(|_| route.path == "/v1/databases"));
+    let database = database
+        .first()
+        .cloned()
+        .or_else(|| if route.path == "/v1/databases" { requested_name(body) } else { None });
     let names = ids.iter().cloned().chain(request.is_dry_run().then(|| "dry run".to_owned())).collect();
     let event = Event {
         command: format!("{} {}", route.method, route.path),

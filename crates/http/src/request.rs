@@ -119,7 +119,9 @@ impl RequestCommands {
                 }
                 self.takes_entries |=
                     words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"XREADGROUP"));
-                words.iter().for_each(|word| self.calls.word(word));
+                for word in words.iter() {
+                    self.calls.word(word);
+                }
                 self.calls.end();
             }
             Err(answered) => {
@@ -146,7 +148,9 @@ impl RequestCommands {
             }
             RestEndpoint::Events(words) => {
                 let mut commands = RequestCommands::default();
-                words.iter().for_each(|word| commands.calls.word(word));
+                for word in words.iter() {
+                    commands.calls.word(word);
+                }
                 commands.calls.end();
                 Ok(commands)
             }

@@ -99,7 +99,10 @@ impl ApiHeaders<'_> {
 
     /// `None` unless the client marks its retries. An idempotency key makes that unnecessary.
     fn of_attempt(&self) -> Option<AttemptHeaders<'_>> {
-        let sdk = self.sdk.filter(|_| self.idempotency_key.is_none())?;
+        if self.idempotency_key.is_some() {
+            return None;
+        }
+        let sdk = self.sdk?;
         Some(AttemptHeaders { sdk, is_retry: self.retry.is_some(), session_token: self.session_token })
     }
 }
@@ -248,10 +251,11 @@ impl HttpConnection {
     ) -> Result<Box<Caller>, Box<Response<Body>>> {
         let address = self.client_address(headers)?;
         let wrong = || {
-            Box::new(match self.db.lacks_passwords(address.ip(), self.local.ip()) {
+            Box::new(if self.db.lacks_passwords(address.ip(), self.local.ip()) {
                 // Protected mode applies and no user has a password, so no token could succeed.
-                true => answer::error_as(StatusCode::FORBIDDEN, ReplyError::PROTECTED.line()),
-                false => answer::error_as(StatusCode::UNAUTHORIZED, WRONG_TOKEN),
+                answer::error_as(StatusCode::FORBIDDEN, ReplyError::PROTECTED.line())
+            } else {
+                answer::error_as(StatusCode::UNAUTHORIZED, WRONG_TOKEN)
             })
         };
         let in_query;
@@ -358,9 +362,10 @@ async fn respond(
         Box::pin(transaction(caller, commands, key, format)).await
     } else {
         prepare(&mut commands)?;
-        match is_single {
-            true => single_command(caller, &mut commands, format).await,
-            false => pipeline(caller, commands, format).await,
+        if is_single {
+            single_command(caller, &mut commands, format).await
+        } else {
+            pipeline(caller, commands, format).await
         }
     };
     Ok(RequestOutcome::Response(response))

@@ -34,7 +34,7 @@ use address::{
 pub(crate) use file::read_toml;
 pub(crate) use listener::{ListenerKindSetting, NamedListener};
 pub(crate) use log_filter::log_filter;
-pub(crate) use meridian_security::secret_file::cluster_secrets;
+pub(crate) use meridian_security::secret_file::secrets_in;
 pub(crate) use meridian_topology::units::{ByteSize, DurationSetting, EntryName, count};
 pub(crate) use paths::{directory, expanded, path};
 pub(crate) use secret::{move_secret_to_environment, read_cluster_secret};

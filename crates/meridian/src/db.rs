@@ -290,7 +290,9 @@ async fn list(seed: &NodeClient, arguments: &DatabaseListArguments) -> Result<()
     )?;
     let listed = page.databases;
     output::print(&show::all(&listed, &diagnosis, arguments.json)?)?;
-    if let Some(last) = listed.last().filter(|_| page.has_more) {
+    if let Some(last) = listed.last()
+        && page.has_more
+    {
         output::note(&format!(
             "{} of {} databases; the next ones follow with --after {}",
             listed.len(),

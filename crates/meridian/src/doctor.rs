@@ -85,7 +85,8 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<(), Failure> {
         }
         let report = DoctorReport { report: report.with(findings), cluster_checked, steps };
         if arguments.json { output::print_json(&report) } else { output::print(&text(&report)) }?;
-        match report.report.findings.first().filter(|_| !report.report.healthy) {
+        let first = if report.report.healthy { None } else { report.report.findings.first() };
+        match first {
             Some(worst) => Err(Failure::running(format!("{}: {}", worst.title, worst.evidence))),
             None => Ok(()),
         }

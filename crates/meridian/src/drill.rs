@@ -45,9 +45,10 @@ pub(crate) fn run(arguments: &DrillArguments) -> Result<(), Failure> {
     let mut report = process::run_client(Box::pin(run_drill(arguments)))?;
     let missed = arguments.expect.as_ref().map(|expect| expect.missed(&report));
     report.missed.extend(missed.unwrap_or_default());
-    output::print(&match arguments.json {
-        true => serde_json::to_string(&report).map_err(Failure::running)? + "\n",
-        false => table(&report),
+    output::print(&if arguments.json {
+        serde_json::to_string(&report).map_err(Failure::running)? + "\n"
+    } else {
+        table(&report)
     })?;
     if report.missed.is_empty() { Ok(()) } else { Err(Failure::running(report.missed.join("; "))) }
 }

@@ -51,15 +51,15 @@ enum FormatArgument {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum ConsumerArgument {
-    #[value(name = "redis-7.0", aliases = ["redis-7", "redis-7.2", "valkey-7", "valkey-8"])]
+    #[value(name = "redis-7.0")]
     Redis70,
-    #[value(name = "redis-7.4", aliases = ["redis-8.0", "redis-8.2", "redis-8.4", "redis-8.6"])]
+    #[value(name = "redis-7.4")]
     Redis74,
-    #[value(name = "redis-8.8", alias = "redis-8.10")]
+    #[value(name = "redis-8.8")]
     Redis88,
     #[value(name = "redis-8.12")]
     Redis812,
-    #[value(name = "valkey-9", aliases = ["valkey-9.0", "valkey-9.1", "valkey-9.2"])]
+    #[value(name = "valkey-9")]
     Valkey9,
 }
 

@@ -41,7 +41,7 @@ pub(crate) struct ImportArguments {
 pub(crate) struct TlsArguments {
     /// CA certificates, or a server's self-signed certificate, to trust for rediss:// in addition to the system's CAs.
     /// Can be repeated
-    #[arg(long, value_name = "FILE", alias = "cacert")]
+    #[arg(long, value_name = "FILE")]
     ca: Vec<PathBuf>,
     /// Client certificate, for servers that require one
     #[arg(long, value_name = "FILE")]

@@ -154,9 +154,10 @@ async fn rotate(arguments: &RotateArguments) -> Result<(), Failure> {
             let show = || progress.show(|| format!("node {node}: rewriting its files"));
             let rotated = keys.rotate(arguments.plain, show).await;
             let status = rotated.map_err(|error| Failure::running(format!("node {node}: {error}")))?;
-            line = match arguments.plain {
-                true => format!("node {node}: not encrypted; restart it without its key\n"),
-                false => format!("node {node}: rewritten with data key {}\n", status.data_key),
+            line = if arguments.plain {
+                format!("node {node}: not encrypted; restart it without its key\n")
+            } else {
+                format!("node {node}: rewritten with data key {}\n", status.data_key)
             };
         }
         progress.clear();

@@ -159,11 +159,10 @@ fn text(load: &Load, databases_max: usize) -> String {
         0 => String::new(),
         more => format!("and {more} more: --once lists all\n"),
     };
-    let incomplete = match load.nodes.iter().all(|node| node.up) {
-        true => "",
-        false => {
-            "the figures of databases lack the nodes with no answer, which are down or run an earlier version\n"
-        }
+    let incomplete = if load.nodes.iter().all(|node| node.up) {
+        ""
+    } else {
+        "the figures of databases lack the nodes with no answer, which are down or run an earlier version\n"
     };
     format!(
         "{}{more}{}\n{}\n{incomplete}averages of {} s; QUEUE to APPLY are the stages of the writes that a node leads\n",

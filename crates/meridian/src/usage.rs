@@ -51,7 +51,9 @@ pub(crate) fn run(arguments: &UsageArguments) -> Result<(), Failure> {
             (true, _) => output::print_json(&report),
             (false, true) => {
                 output::print(&report.to_csv())?;
-                next_page(&report).iter().for_each(|line| output::note(line));
+                for line in next_page(&report).iter() {
+                    output::note(line);
+                }
                 Ok(())
             }
             (false, false) => output::print(&text(&report)),
@@ -61,7 +63,10 @@ pub(crate) fn run(arguments: &UsageArguments) -> Result<(), Failure> {
 
 /// How to continue a report that is a page.
 fn next_page(report: &UsageReport) -> Option<String> {
-    let last = report.databases.iter().map(|database| &database.name).max().filter(|_| report.has_more)?;
+    if !report.has_more {
+        return None;
+    }
+    let last = report.databases.iter().map(|database| &database.name).max()?;
     Some(format!("`--after {last}` lists the next"))
 }
 

@@ -11,15 +11,12 @@ use bytes::Bytes;
 use meridian_proto::{
     admin::{self, ClusterTime, IndexingReplica, NodeClocks, ReportRequest},
     convert,
-    meta::{
-        self, BeginMove, Command, GiveUpMove, GroupRecord, RaiseFormat, RecordGroups, SetNodeState,
-        command::Kind,
-    },
+    meta::{self, BeginMove, Command, GiveUpMove, GroupRecord, RecordGroups, SetNodeState, command::Kind},
 };
 use meridian_raft::{Group, ProposeError};
 use meridian_rt::clock::{self, Instant};
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, ClusterSettings, DatabaseId, Epoch, Feature, Format, NodeId, NodeState,
+    ChangeDatabaseError, ClusterMap, ClusterSettings, DatabaseId, Epoch, Format, NodeId, NodeState,
     Placement, ShardId, SlotRange, UpgradeIncomplete, UserChange, slot_count,
 };
 use parking_lot::Mutex;
@@ -267,9 +264,9 @@ impl Control {
             return Ok(answer);
         }
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        // Callers check what each change needs, and retry it by its id. A revocation can be repeated without one.
-        if map.epoch > Epoch(0) && !matches!(kind, Kind::ChangeUsers(_)) {
-            map.format.require(Feature::RequestIds)?;
+        // The driver raises an older format as soon as no move holds it back. A lost shard may hold up that move.
+        if map.epoch > Epoch(0) && !matches!(kind, Kind::AcceptLoss(_) | Kind::AbandonShards(_)) {
+            map.format.require_format(Format::PREVIOUS)?;
         }
         if let Kind::ChangeUsers(change) = &kind {
             let changes: Vec<UserChange> = change.changes.iter().cloned().map(Into::into).collect();
@@ -332,7 +329,7 @@ impl Control {
     ) -> Result<AppliedMetaCommand, ControlError> {
         let database = self.movable(name)?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        map.format.require(Feature::StreamedMoves)?;
+        map.format.require_format(Format::PREVIOUS)?;
         self.check_quorum(&map, to)?;
         self.check_room(&map, DatabaseId(database), to, runs)?;
         // The shard is a placeholder: the state machine looks up the owner in the map.
@@ -372,11 +369,10 @@ impl Control {
         self.propose(Kind::GiveUpMove(GiveUpMove { database })).await
     }
 
-    /// Looks up a database's id, after checking that this node leads and that all nodes support slot moves.
+    /// Looks up a database's id, after checking that this node leads .
     fn movable(&self, name: &str) -> Result<u32, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        map.format.require(Feature::SlotMoves)?;
         let unknown = || CommandRejection::Databases(ChangeDatabaseError::Unknown(name.to_owned()));
         Ok(map.database_named(name).ok_or_else(unknown)?.0.0)
     }
@@ -391,28 +387,9 @@ impl Control {
         state: NodeState,
     ) -> Result<AppliedMetaCommand, ControlError> {
         self.check_leads()?;
-        let map = Arc::clone(&self.shared.machine.map().borrow());
-        if !map.format.has(Feature::NodeStates) && map.epoch > Epoch(0) {
-            self.raise_format_without(nodes, &map).await?;
-        }
         let nodes = nodes.iter().map(|node| node.0).collect();
         let state = meta::NodeState::from(state).into();
         self.propose(Kind::SetNodeState(SetNodeState { nodes, state })).await
-    }
-
-    /// Raises the format while ignoring the silent ones among `nodes`, so that a node that died before its upgrade can
-    /// still be removed.
-    async fn raise_format_without(&self, nodes: &[NodeId], map: &ClusterMap) -> Result<(), ControlError> {
-        let common = {
-            let liveness = self.shared.liveness.lock();
-            let mut rest = map.clone();
-            rest.nodes
-                .retain(|node, _| !nodes.contains(node) || liveness.is_reporting(*node, Instant::now()));
-            liveness.common_format(&rest)
-        };
-        common.require(Feature::NodeStates)?;
-        let raise = RaiseFormat { format: common.number(), epoch: map.epoch.0 };
-        self.propose(Kind::RaiseFormat(raise)).await.map(|_| ())
     }
 
     /// The liveness of every node in the map, as the meta leader sees it.
@@ -465,19 +442,18 @@ impl ControlContext {
         authors: &[meta::Author],
     ) -> Result<AppliedMetaCommand, ControlError> {
         let format = self.machine.map().borrow().format;
-        let time_ms = self.time_ms().filter(|_| {
-            !authors.is_empty()
-                || matches!(
-                    kind,
-                    Kind::SetMute(_)
-                        | Kind::SetPrices(_)
-                        | Kind::SetScaling(_)
-                        | Kind::DecideScaling(_)
-                        | Kind::CancelScaling(_)
-                )
-                || crate::backups::takes_cluster_time(&kind)
-        });
-        let mut command = Command {
+        let takes_cluster_time = !authors.is_empty()
+            || matches!(
+                kind,
+                Kind::SetMute(_)
+                    | Kind::SetPrices(_)
+                    | Kind::SetScaling(_)
+                    | Kind::DecideScaling(_)
+                    | Kind::CancelScaling(_)
+            )
+            || crate::backups::takes_cluster_time(&kind);
+        let time_ms = if takes_cluster_time { self.time_ms() } else { None };
+        let command = Command {
             time_ms: time_ms.unwrap_or_else(clock::wall_ms),
             kind: Some(kind),
             format: format.number(),
@@ -485,14 +461,6 @@ impl ControlContext {
             job,
             authors: authors.to_vec(),
         };
-        // Older replicas ignore the authors, so the leader alone checks them. A deposed leader may have an old map.
-        if !authors.is_empty() && !format.has(Feature::Authors) {
-            if !self.group.can_propose() {
-                return Err(ControlError::NotLeader(self.group.leadership().borrow().leader));
-            }
-            self.machine.authorize(&command)?;
-            command.authors.clear();
-        }
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result: Result<meridian_raft::ProposalReply, ProposeError>| {
             // The proposer may have been cancelled.

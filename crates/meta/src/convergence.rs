@@ -219,7 +219,9 @@ impl ClusterModel {
                 present.nodes.insert(node);
                 let held = self.map().shards.iter().filter(|(_, info)| info.replicas.contains_key(&node));
                 let can_write = present.troubles.get(&node) != Some(&NodeTrouble::DiskStalled);
-                present.open.extend(held.filter(|_| can_write).map(|(shard, _)| (node, *shard)));
+                if can_write {
+                    present.open.extend(held.map(|(shard, _)| (node, *shard)));
+                }
             }
         }
         present
@@ -241,8 +243,9 @@ impl ClusterModel {
         for (shard, info) in &map.shards {
             let is_led =
                 info.leader_hint.is_some_and(|leader| self.is_up(leader)) && info.durability.is_confirmed();
-            if let Some(heir) =
-                info.voters().find(|node| self.is_up(*node)).filter(|_| !is_led && self.has_quorum(info))
+            if let Some(heir) = info.voters().find(|node| self.is_up(*node))
+                && !is_led
+                && self.has_quorum(info)
             {
                 due.push(elected(map, *shard, heir, false));
             }
@@ -349,13 +352,11 @@ impl ClusterModel {
             }
             let survivor = info.replicas.keys().copied().find(|node| !self.map().is_decommissioned(*node));
             // In this model the meta group always has a survivor.
-            let any = self
-                .map()
-                .nodes
-                .keys()
-                .copied()
-                .find(|node| self.map().is_active(*node))
-                .filter(|_| shard == ShardId::META);
+            let any = if shard == ShardId::META {
+                self.map().nodes.keys().copied().find(|node| self.map().is_active(*node))
+            } else {
+                None
+            };
             assert!(self.apply(match survivor.or(any) {
                 Some(node) => {
                     let shard = shard.0;
@@ -515,8 +516,11 @@ impl ClusterModel {
         let blockers = self.blockers();
         let is_blocked = |subject| blockers.iter().any(|blocker| blocker.subject == subject);
         for (shard, info) in &map.shards {
-            let shortfall =
-                self.shortfall(*shard, &info.placement).filter(|_| !is_blocked(Subject::Shard(*shard)));
+            let shortfall = if is_blocked(Subject::Shard(*shard)) {
+                None
+            } else {
+                self.shortfall(*shard, &info.placement)
+            };
             // A new shard waits for the meta group.
             let waits = info.replicas.is_empty() && is_blocked(Subject::Shard(ShardId::META));
             assert!(
@@ -565,16 +569,16 @@ impl ClusterModel {
                     .filter(|one| is_hit(one))
                     .map(|one| one.name.clone())
                     .collect();
-                names
-                    .into_iter()
-                    .for_each(|name| _ = self.apply(Kind::AcceptLoss(meta::AcceptLoss { name })));
+                for name in names.into_iter() {
+                    _ = self.apply(Kind::AcceptLoss(meta::AcceptLoss { name }))
+                }
             }
             Problem::ShardLimit { .. } => self.join(self.emptiest_region("")),
             Problem::MoveRefused(_) => self.refuses_slot_moves = false,
             Problem::NoRoom(_) => {
                 self.memory.capacities.values_mut().for_each(|capacity| capacity.memory_bytes *= 2)
             }
-            Problem::OldFormat | Problem::ShardQuota | Problem::Stalled(_) => {
+            Problem::ShardQuota | Problem::Stalled(_) => {
                 panic!("{problem:?} cannot occur here")
             }
         }
@@ -651,8 +655,8 @@ proptest! {
     #[test]
     fn every_desired_state_is_reached_or_has_a_blocker_whose_remedy_works(regions in vec(0_usize..3, 1..7), events in vec(event(), 0..90), resharding in any::<Option<bool>>()) {
         let mut world = ClusterModel::new(&regions);
-        resharding.into_iter().for_each(|is_split| world.begin_resharding(is_split));
-        events.into_iter().for_each(|event| world.happen(event));
+        for is_split in resharding.into_iter() { world.begin_resharding(is_split); }
+        for event in events.into_iter() { world.happen(event); }
         world.check_backups();
         world.check_jobs();
         world.end_live_migrations();

@@ -22,7 +22,7 @@ use meridian_proto::{
     },
 };
 use meridian_rt::{Backoff, clock::Instant};
-use meridian_topology::{BackupChange, ClusterMap, Epoch, Feature, NodeId, NodeInfo, NodeState, ShardId};
+use meridian_topology::{BackupChange, ClusterMap, Epoch, Format, NodeId, NodeInfo, NodeState, ShardId};
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
@@ -161,6 +161,10 @@ impl PlanDriver<'_> {
         self.follow_settings(&map, now);
         self.raise_format(&map).await?;
         let mut present = self.update_liveness(&map, now);
+        if map.epoch > Epoch(0) && !map.format.includes(Format::PREVIOUS) {
+            // The planner knows no older format.
+            return Ok(Some(now + RETRY_DELAY));
+        }
         present.memory = self.shared.history.lock().memory.figures(&map, now);
         let handover = self.handover.check(self.shared, now).await;
         if !self.shared.group.can_propose() {
@@ -359,9 +363,6 @@ impl PlanDriver<'_> {
         map: &ClusterMap,
         now: Instant,
     ) -> Result<Option<Instant>, ControlError> {
-        if !map.format.has(Feature::SlotMoves) {
-            return Ok(None);
-        }
         let unused = map
             .shards
             .keys()
@@ -432,9 +433,10 @@ impl PlanDriver<'_> {
         Ok(())
     }
 
-    /// Raises the cluster's format to the newest one that all nodes can read.
+    /// Raises the cluster's format to the newest one that all nodes can read. A node that reads less than the previous
+    /// release cannot return without an upgrade, so it holds nothing back.
     async fn raise_format(&self, map: &ClusterMap) -> Result<(), ControlError> {
-        let common = self.shared.liveness.lock().common_format(map);
+        let common = self.shared.liveness.lock().common_format(map).raised_to(Format::PREVIOUS);
         // Not during a slot move: both shards must number its changes by the same format. A move with a lost
         // shard never continues, so it does not count.
         let is_gone = |shard| {

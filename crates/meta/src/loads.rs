@@ -17,7 +17,7 @@ use meridian_proto::{
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::{
-    ClusterMap, Consumption, Database, DatabaseId, Feature, Limits, Money, Month, ShardId, ShardInfo,
+    ClusterMap, Consumption, Database, DatabaseId, Limits, Money, Month, ShardId, ShardInfo,
 };
 
 use crate::{
@@ -266,7 +266,6 @@ impl DatabaseLoads {
             processes.extend(due);
             stays
         });
-        let has_history = map.format.has(Feature::UsageHistory);
         self.follow(map);
         let stale = std::mem::take(&mut self.stale_sizes);
         for id in stale.iter().filter(|id| !map.databases.contains_key(&DatabaseId(**id))) {
@@ -274,17 +273,13 @@ impl DatabaseLoads {
             self.processes.values_mut().for_each(|process| process.forget(*id));
         }
         let sizes = stale.into_iter().map(DatabaseId).filter_map(|id| {
-            let size = self.size(
-                map,
-                id,
-                map.databases.get(&id).filter(|database| has_history && !database.dropped)?,
-            )?;
+            let size = self.size(map, id, map.databases.get(&id).filter(|database| !database.dropped)?)?;
             (usage.history().size(id) != Some((size.memory_bytes, size.storage_bytes))).then_some(size)
         });
         let sizes: Vec<DatabaseSize> = sizes.collect();
         // The record may fail.
         self.stale_sizes = sizes.iter().map(|size| size.database).collect();
-        let is_old = has_history && usage.history().at_ms().abs_diff(at_ms) >= IDLE_RECORD_INTERVAL_MS;
+        let is_old = usage.history().at_ms().abs_diff(at_ms) >= IDLE_RECORD_INTERVAL_MS;
         (is_old || !processes.is_empty() || !sizes.is_empty()).then(|| {
             self.recorded_at = Some(now);
             RecordUsage { processes, at_ms, sizes, ..RecordUsage::default() }
@@ -348,10 +343,13 @@ impl DatabaseLoads {
         }
         let hour = hour_of(now_ms);
         let hour = hour.checked_rem(period_hours).map_or(month.first_hour(), |within| hour - within);
-        for one in listed.values_mut().filter(|_| is_current) {
-            let mut used = Consumption::from(usage.unrecorded(DatabaseId(one.database), &self.counters));
-            used += one.periods.pop_if(|last| last.hour == hour).as_ref().map(Into::into).unwrap_or_default();
-            one.periods.extend((used != Consumption::default()).then(|| UsagePeriod::of(hour, used)));
+        if is_current {
+            for one in listed.values_mut() {
+                let mut used = Consumption::from(usage.unrecorded(DatabaseId(one.database), &self.counters));
+                used +=
+                    one.periods.pop_if(|last| last.hour == hour).as_ref().map(Into::into).unwrap_or_default();
+                one.periods.extend((used != Consumption::default()).then(|| UsagePeriod::of(hour, used)));
+            }
         }
         listed.into_values().filter(|one| one.dropped_ms.is_none() || !one.periods.is_empty()).collect()
     }
@@ -605,6 +603,10 @@ mod tests {
             [is_due(0, DAY_MS - 6000), is_due(1, DAY_MS - 5000), is_due(5, DAY_MS - 1000)],
             [true, false, true]
         );
-        assert!(!is_due(5 + COUNTERS_TTL.as_secs(), 2 * DAY_MS));
+        let later = start + Duration::from_secs(5) + COUNTERS_TTL;
+        assert_eq!(
+            loads.due(&UsageLedger::default(), &map, later, 2 * DAY_MS).unwrap_or_default().processes,
+            []
+        );
     }
 }

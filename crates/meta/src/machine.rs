@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use meridian_proto::meta::{Command, command::Kind};
 use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
-use meridian_topology::{ClusterMap, Format};
+use meridian_topology::{ClusterMap, Epoch, Format};
 use prost::Message;
 use tokio::sync::watch;
 
@@ -63,11 +63,6 @@ impl MetaStateMachine {
         self.state.lock().answered(request)
     }
 
-    /// Checks the authors of a command against the current state.
-    pub(crate) fn authorize(&self, command: &Command) -> Result<(), CommandRejection> {
-        self.state.lock().authorize(command).map(drop)
-    }
-
     /// Calls `look` with the recorded usage of databases.
     pub(crate) fn with_usage<R>(&self, look: impl FnOnce(&UsageLedger) -> R) -> R {
         look(self.state.lock().usage())
@@ -106,9 +101,10 @@ impl StateMachine for MetaStateMachine {
         let visits_all = matches!(command.kind, Some(Kind::RecordUsage(_) | Kind::ChangeBackups(_)));
         let visited = if visits_all { state.map().databases.len() as u64 } else { 0 };
         self.charges.fetch_add(CHARGES_PER_COMMAND + visited, Ordering::Relaxed);
-        let answer = match visits_all {
-            true => long_work::on_databases(&state.map().clone(), || state.apply(command)),
-            false => state.apply(command),
+        let answer = if visits_all {
+            long_work::on_databases(&state.map().clone(), || state.apply(command))
+        } else {
+            state.apply(command)
         };
         self.index.store(index, Ordering::Relaxed);
         match &answer {
@@ -122,6 +118,11 @@ impl StateMachine for MetaStateMachine {
     fn applied_other(&self, index: u64) {
         let _state = self.state.lock();
         self.index.store(index, Ordering::Relaxed);
+    }
+
+    fn format_of(&self, _: &[u8]) -> Option<Format> {
+        let map = self.map().borrow().clone();
+        (map.epoch > Epoch(0)).then_some(map.format)
     }
 
     fn take_snapshot_request(&self) -> bool {

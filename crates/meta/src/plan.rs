@@ -349,10 +349,13 @@ fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextStep<
                 bootstrap::blocker(view, shard).map_or(NextStep::Waiting("an election"), NextStep::Blocked)
             }
         },
-        Some(_) if settled(view, shard, wanted) => match info.durability.is_confirmed() {
-            true => NextStep::Done,
-            false => NextStep::Waiting("its leader to commit the durability"),
-        },
+        Some(_) if settled(view, shard, wanted) => {
+            if info.durability.is_confirmed() {
+                NextStep::Done
+            } else {
+                NextStep::Waiting("its leader to commit the durability")
+            }
+        }
         Some(leader) => change_members(view, shard, leader, wanted),
     }
 }
@@ -375,8 +378,9 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
     let votes = |node: &NodeId| info.replicas.get(node) == Some(&ReplicaRole::Voter);
     let is_open = |node: &NodeId| view.open.contains(&(*node, shard));
     // A node opens a replica only after it has saved the map, which a full disk may prevent.
-    let obstacle =
-        |node: &NodeId| view.fault(*node, shard).or_else(|| view.unfit(*node).filter(|_| !is_open(node)));
+    let obstacle = |node: &NodeId| {
+        view.fault(*node, shard).or_else(|| if is_open(node) { None } else { view.unfit(*node) })
+    };
     let held_up = || match wanted.voters.iter().chain([&leader]).find_map(obstacle) {
         Some(cause) => NextStep::Blocked(Problem::CannotChange(cause)),
         None if wanted.voters.is_empty() => NextStep::Blocked(Problem::CannotChange(view.shortage(shard, 1))),
@@ -409,7 +413,9 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
                 !view.is_at_home(shard, **node),
             )
         });
-        if let Some(target) = best.filter(|_| voters.iter().all(votes)) {
+        if let Some(target) = best
+            && voters.iter().all(votes)
+        {
             return NextStep::Step(Step::MoveLeader { shard, leader, target: *target });
         }
         voters.insert(leader);

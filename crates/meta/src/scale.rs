@@ -1,4 +1,4 @@
-//! Decides when databases, replicas and leaders move because of load or memory. Pure. Since format 6.
+//! Decides when databases, replicas and leaders move because of load or memory. Pure.
 //!
 //! The [`Scaler`] only judges: it records weights and decisions in the meta log, and the planner carries them out. One decision
 //! runs at a time. Missing or stale figures cause none.
@@ -34,7 +34,7 @@ use meridian_proto::{
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::{
-    ClusterMap, Database, DatabaseId, Feature, NodeId, ScalingMode, ShardId, ShardInfo, permille, slot_count,
+    ClusterMap, Database, DatabaseId, NodeId, ScalingMode, ShardId, ShardInfo, permille, slot_count,
 };
 
 use crate::{
@@ -249,9 +249,6 @@ impl Scaler {
     ) -> Option<Kind> {
         self.follow(view.map, history, now);
         history.note_peaks(view.map, now);
-        if !view.map.format.has(Feature::Scaling) {
-            return None;
-        }
         let mode = view.map.scaling.mode;
         let mut map = view.map.clone();
         map.scaling.capacities.clone_from(&view.memory.capacities);
@@ -284,9 +281,10 @@ impl Scaler {
         }
         let quotas = quotas::due(&situation);
         let has_weights = weights.is_none();
-        let records = match quotas.is_empty() {
-            true => weights,
-            false => Some(RecordWeights { quotas, ..weights.unwrap_or_default() }),
+        let records = if quotas.is_empty() {
+            weights
+        } else {
+            Some(RecordWeights { quotas, ..weights.unwrap_or_default() })
         };
         self.next_decision(&situation, &short, has_weights)
             .map(Kind::DecideScaling)
@@ -303,7 +301,7 @@ impl Scaler {
         let Situation { view, log, .. } = *situation;
         let mode = view.map.scaling.mode;
         self.refused_splits.clear();
-        if !self.decides || mode == ScalingMode::Paused || !view.map.format.has(Feature::PlainScaling) {
+        if !self.decides || mode == ScalingMode::Paused {
             self.uneven_since = None;
             return None;
         }
@@ -323,9 +321,11 @@ impl Scaler {
             let situation = Situation { view: View { map: &advised, ..view }, ..*situation };
             let first = decisions.len();
             decisions.extend(self.decisions(&situation, short, has_weights));
-            for decision in decisions[first..].iter_mut().filter(|_| mode == ScalingMode::Advise) {
-                if decision.outcome() == ScalingOutcome::Running {
-                    decision.set_outcome(ScalingOutcome::Would);
+            if mode == ScalingMode::Advise {
+                for decision in decisions[first..].iter_mut() {
+                    if decision.outcome() == ScalingOutcome::Running {
+                        decision.set_outcome(ScalingOutcome::Would);
+                    }
                 }
             }
         }
@@ -353,7 +353,7 @@ impl Scaler {
         if has_weights {
             let is_due =
                 self.uneven_since.is_some_and(|since| situation.now >= since + self.periods.sustained());
-            decisions.extend(balancing.filter(|_| is_due));
+            decisions.extend(if is_due { balancing } else { None });
             decisions.extend(databases::bring_back(situation));
             decisions.extend(merges::merge_calm(situation));
         }

@@ -11,6 +11,7 @@ mod durability;
 mod events;
 mod history;
 mod journal;
+mod legacy;
 mod losses;
 mod nodes;
 mod reconcile;
@@ -43,18 +44,8 @@ pub(crate) use scaling::is_at_rest;
 pub(crate) use usage::{SILENT_COUNTERS_MAX, UsageByProcess, UserLastUse};
 pub use usage::{UsageCounters, UsageLedger};
 
-/// The newest snapshot version that this build can read.
+/// The version of the snapshots that this build writes, and the newest that it reads.
 const SNAPSHOT_VERSION: u32 = 6;
-/// The version written until the cluster's format supports labels, allow-lists and administrators.
-const SNAPSHOT_WITHOUT_ACCESS: u32 = 5;
-/// The version written until the cluster's format supports placements.
-const SNAPSHOT_WITHOUT_PLACEMENTS: u32 = 4;
-/// The version written until the cluster's format supports multiple databases.
-const SNAPSHOT_OF_ONE_DATABASE: u32 = 3;
-/// The version written in the first format, so that builds that support only that format can read it.
-const SNAPSHOT_OF_FIRST_FORMAT: u32 = 2;
-/// The version written in the first format while there are no users, for builds that do not support users.
-const SNAPSHOT_WITHOUT_USERS: u32 = 1;
 
 /// The state that results from applying the meta log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -313,8 +304,8 @@ impl MetaState {
         if changed {
             self.follow_change(&before, command.time_ms);
         }
-        if let Some(request) =
-            u128_of_bytes(&command.request).filter(|_| self.map.format.has(Feature::RequestIds))
+        if let Some(request) = u128_of_bytes(&command.request)
+            && self.map.format.has(Feature::RequestIds)
         {
             self.requests.add(request, self.map.epoch);
         }
@@ -407,7 +398,8 @@ impl MetaState {
     fn set_fence(&mut self, command: meta::SetFence) -> Result<(), CommandRejection> {
         let fence = command.fence.and_then(|fence| fence.try_into().ok());
         let fence = fence.ok_or(CommandRejection::Invalid("the mode is invalid"))?;
-        let restore = command.restore.filter(|_| self.map.format.has(Feature::RestoreMarks)).map(Into::into);
+        let restore =
+            if self.map.format.has(Feature::RestoreMarks) { command.restore.map(Into::into) } else { None };
         self.map.set_fence(DatabaseId(command.database), command.seen, fence, restore)?;
         Ok(())
     }
@@ -603,21 +595,12 @@ impl MetaState {
         unknown.map_or(Ok(()), |node| Err(CommandRejection::UnknownNode(NodeId(*node))))
     }
 
-    /// Encodes the state as a snapshot, in the version that the cluster's format allows.
+    /// Encodes the state as a snapshot.
     pub fn encode(&self) -> Vec<u8> {
         let token =
             |(token, node): (&u128, &NodeId)| meta::NodeToken { token: bytes_of_u128(*token), node: node.0 };
-        let has_users = self.map.databases.user_bytes() > 0;
-        let version = match (self.map.format, has_users) {
-            (format, false) if !format.has(Feature::NodeStates) => SNAPSHOT_WITHOUT_USERS,
-            (format, true) if !format.has(Feature::NodeStates) => SNAPSHOT_OF_FIRST_FORMAT,
-            (format, _) if !format.has(Feature::Databases) => SNAPSHOT_OF_ONE_DATABASE,
-            (format, _) if !format.has(Feature::Placements) => SNAPSHOT_WITHOUT_PLACEMENTS,
-            (format, _) if !format.has(Feature::AccessRules) => SNAPSHOT_WITHOUT_ACCESS,
-            _ => SNAPSHOT_VERSION,
-        };
         let snapshot = meta::Snapshot {
-            version,
+            version: SNAPSHOT_VERSION,
             map: Some((&self.map).into()),
             next_node: self.next_node,
             next_shard: self.next_shard,
@@ -638,7 +621,7 @@ impl MetaState {
     /// If the bytes are not a valid snapshot, or have an unsupported version.
     pub fn decode(bytes: &[u8]) -> Result<MetaState, DecodeError> {
         let snapshot = meta::Snapshot::decode(bytes)?;
-        if !(SNAPSHOT_WITHOUT_USERS..=SNAPSHOT_VERSION).contains(&snapshot.version) {
+        if !(1..=SNAPSHOT_VERSION).contains(&snapshot.version) {
             return Err(DecodeError::Version(snapshot.version));
         }
         let map = snapshot.map.ok_or(DecodeError::NoMap)?.try_into()?;

@@ -115,7 +115,7 @@ pub fn assess(
     for Obstacle { blocks, text } in counts.lacking(&mut nodes[0], method != LiveMethod::Scan)? {
         (if blocks { &mut blocking } else { &mut warnings }).push(text);
     }
-    if refuses_crossings(cluster, &listed, &source) {
+    if refuses_crossings(&listed, &source) {
         warnings.extend(counts.crossing_shards());
     }
     warnings.extend(sample.indexes.omitted.iter().map(|line| format!("not migrated: {line}")));
@@ -167,11 +167,12 @@ pub(crate) fn blockers(
         found.push(format!("{name} has keys or functions, and a migration needs an empty database"));
     }
     let shards = listed.database.slots.shards().len();
-    let feature =
-        if shards > 1 && !source.is_cluster { Feature::FollowReads } else { Feature::LiveMigrations };
-    if let Err(error) = cluster.router.map().format.require(feature) {
+    if shards > 1
+        && !source.is_cluster
+        && let Err(error) = cluster.router.map().format.require(Feature::FollowReads)
+    {
         found.push(error.to_string());
-    } else if refuses_crossings(cluster, listed, source) {
+    } else if refuses_crossings(listed, source) {
         found.push(format!(
             "{name} has {shards} shards and refuses commands that cross them, which the source executes: see `meridian db alter {name} --cross-shard atomic`"
         ));
@@ -207,8 +208,8 @@ fn masters(source: &Source) -> Result<Vec<SourceNode>> {
 }
 
 /// Whether the database refuses commands over several shards that the source executes.
-fn refuses_crossings(cluster: &TargetCluster, listed: &ListedDatabase, source: &Source) -> bool {
-    let mode = listed.database.limits.cross_shard.in_format(cluster.router.map().format);
+fn refuses_crossings(listed: &ListedDatabase, source: &Source) -> bool {
+    let mode = listed.database.limits.cross_shard;
     listed.database.slots.shards().len() > 1 && !source.is_cluster && !mode.has_transactions()
 }
 

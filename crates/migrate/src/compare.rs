@@ -287,7 +287,8 @@ impl<'c> Comparer<'c> {
         }
         let mut differing = std::mem::take(&mut self.differing);
         let changing = std::mem::take(&mut self.changing);
-        if let Some(resolve) = self.resolve.as_mut().filter(|_| !differing.is_empty() || !changing.is_empty())
+        if let Some(resolve) = self.resolve.as_mut()
+            && (!differing.is_empty() || !changing.is_empty())
         {
             differing = resolve(&mut self.sides, self.db, differing, &changing)?;
         }

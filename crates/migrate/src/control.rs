@@ -23,7 +23,7 @@ use crate::{
     ComparisonReport, MigrateEvent, MigrateReporter, StopSignal, TargetCluster,
     error::{MigrateError, Result},
     folder::Folder,
-    record::{FOLDER, HOST, ID, Record},
+    record::{FOLDER, HOST, ID, MigrationRecord},
     settle::{Session, check_finish, end},
 };
 
@@ -226,25 +226,25 @@ pub fn request(
 ) -> Result<Outcome> {
     let mut retry = Retry::within(RETRY_BACKOFF, RUNNER_TIMEOUT);
     loop {
-        let Some(seen) = Record::read(cluster, name)? else {
+        let Some(seen) = MigrationRecord::read(cluster, name)? else {
             return without_migration(cluster, name, request);
         };
         let detail = |name| seen.migration.details.get(name).map(String::as_str).unwrap_or_default();
         let path = Path::new(detail(FOLDER));
         let Some(state) = Folder::state(path)?.filter(|state| state.id == detail(ID)) else {
             let place = format!("run this on {}, as the user of `meridian migrate start`", detail(HOST));
-            return without_runner(&Record::new(cluster, seen.clone()), request, reporter, &place);
+            return without_runner(&MigrationRecord::new(cluster, seen.clone()), request, reporter, &place);
         };
         if let Some(folder) = Folder::lock(path)? {
             // The runner may have made another change before it died.
-            let Some(now) =
-                Record::read(cluster, name)?.filter(|now| now.migration.runner == seen.migration.runner)
+            let Some(now) = MigrationRecord::read(cluster, name)?
+                .filter(|now| now.migration.runner == seen.migration.runner)
             else {
                 continue;
             };
             let state = Folder::state(path)?.unwrap_or(state);
             return in_place_of_runner(
-                Session::new(Record::new(cluster, now), folder, state, None),
+                Session::new(MigrationRecord::new(cluster, now), folder, state, None),
                 request,
                 reporter,
             );
@@ -310,7 +310,7 @@ fn in_place_of_runner(mut session: Session, request: Request, reporter: &Migrate
 
 /// Answers the requests that need no runner. `advice` is for the others.
 fn without_runner(
-    record: &Record,
+    record: &MigrationRecord,
     request: Request,
     reporter: &MigrateReporter,
     advice: &str,
@@ -334,7 +334,7 @@ fn without_runner(
 ///
 /// # Errors
 /// If the migration's step rules the request out.
-pub(crate) fn done_before(record: &Record, request: Request) -> Result<Option<Outcome>> {
+pub(crate) fn done_before(record: &MigrationRecord, request: Request) -> Result<Option<Outcome>> {
     let name = record.name();
     match (request, record.step()) {
         (Request::Cutover(_), LiveStep::CutOver) => {

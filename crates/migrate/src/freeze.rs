@@ -149,7 +149,9 @@ impl ReplicaFreeze {
     /// Adds the new replicas in the text of INFO, and theirs.
     fn add_replicas(&mut self, source: &Source, info: &str, warn: &mut dyn FnMut(String)) {
         let mut found = replicas_in(info);
-        while let Some(address) = found.pop().filter(|_| self.replicas.len() < SERVERS_MAX) {
+        while let Some(address) = found.pop()
+            && self.replicas.len() < SERVERS_MAX
+        {
             let Entry::Vacant(entry) = self.replicas.entry(address.to_string()) else { continue };
             let read =
                 source.node(&address).and_then(|mut node| Ok((node.run_id()?, node.info("replication")?)));

@@ -32,7 +32,7 @@ use crate::{
     compare::KeySet,
     error::{MigrateError, Result},
     folder::{Folder, remove_folder},
-    record::Record,
+    record::MigrationRecord,
     room::RoomGuard,
     source::{Source, SourceServer, StreamPoint, check_link, servers_of},
     target::CORRECTIONS,
@@ -94,7 +94,7 @@ impl Streams {
     /// Records the source's current servers, and follows them. `displaced` are the streams that must not be continued.
     /// `spool_bytes_max` is shared by all.
     pub(crate) fn start(
-        record: &Record,
+        record: &MigrationRecord,
         source: &Source,
         folder: &Folder,
         spool_bytes_max: u64,

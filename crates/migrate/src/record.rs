@@ -27,14 +27,14 @@ const CHANGE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration
 
 /// The record as this process has last read or changed it. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Record {
+pub(crate) struct MigrationRecord {
     pub(crate) cluster: TargetCluster,
     seen: Arc<Mutex<MigratedDatabase>>,
 }
 
-impl Record {
-    pub(crate) fn new(cluster: &TargetCluster, seen: MigratedDatabase) -> Record {
-        Record { cluster: cluster.clone(), seen: Arc::new(Mutex::new(seen)) }
+impl MigrationRecord {
+    pub(crate) fn new(cluster: &TargetCluster, seen: MigratedDatabase) -> MigrationRecord {
+        MigrationRecord { cluster: cluster.clone(), seen: Arc::new(Mutex::new(seen)) }
     }
 
     /// The migration of a database according to the meta leader, after an election if need be.
@@ -83,10 +83,10 @@ impl Record {
         self.adopt(None)
     }
 
-    /// As [`Record::refresh`], but the runner may also be that of `next`, a change whose outcome is unknown.
+    /// As [`MigrationRecord::refresh`], but the runner may also be that of `next`, a change whose outcome is unknown.
     fn adopt(&self, next: Option<&LiveMigration>) -> Result<bool> {
         let own = self.seen().migration;
-        let Some(now) = Record::read(&self.cluster, &self.name())? else { return Ok(false) };
+        let Some(now) = MigrationRecord::read(&self.cluster, &self.name())? else { return Ok(false) };
         if ![Some(&own), next].into_iter().flatten().any(|known| known.runner == now.migration.runner) {
             return Err(MigrateError::failed(
                 "another `meridian migrate start` has taken over the migration",

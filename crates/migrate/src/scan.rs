@@ -26,7 +26,7 @@ use crate::{
     compare::{DifferingKey, KeyPair, KeySet, KeyWalk, Progress, Sides, each_page_of, key_count},
     error::{MigrateError, Result},
     loss::{check_no_loss, run_ids},
-    record::Record,
+    record::MigrationRecord,
     room::{RoomGuard, item_weight},
     source::{PATIENCE, Source},
     target::{DB_INDEX_COUNT, TargetKeys, restore_key},
@@ -122,7 +122,7 @@ impl Scanner {
     /// Begins the first pass. `interval` is the time between passes, if there are more. With `resyncs`, the database
     /// follows even a source that seems to have lost its data.
     pub(crate) fn start(
-        record: &Record,
+        record: &MigrationRecord,
         source: &Source,
         interval: Option<Duration>,
         resyncs: bool,

@@ -10,14 +10,14 @@ use crate::{
     error::{MigrateError, Result},
     folder::{Folder, FolderState},
     freeze::{CutoverPlan, FrozenServers, Lifting, SourceFreeze},
-    record::{Record, known_servers},
+    record::{MigrationRecord, known_servers},
     source::Source,
     way_back::{WayBack, bookkeeping::delete_digests, delete_bookkeeping},
 };
 
 /// The means to change both sides. Only the holder of the folder's lock has them.
 pub(crate) struct Session {
-    pub(crate) record: Record,
+    pub(crate) record: MigrationRecord,
     pub(crate) folder: Folder,
     pub(crate) state: FolderState,
     /// Whether a request to open the database may be under way.
@@ -28,7 +28,12 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(record: Record, folder: Folder, state: FolderState, source: Option<Source>) -> Session {
+    pub(crate) fn new(
+        record: MigrationRecord,
+        folder: Folder,
+        state: FolderState,
+        source: Option<Source>,
+    ) -> Session {
         Session { record, folder, state, may_open: true, frozen: None, source }
     }
 
@@ -70,7 +75,9 @@ impl Session {
             Some(Ok(warning)) => warning,
             None | Some(Err(_)) => self.lift_anew(lifting)?,
         };
-        warning.into_iter().for_each(|line| reporter(MigrateEvent::Note(line)));
+        for line in warning.into_iter() {
+            reporter(MigrateEvent::Note(line));
+        }
         if next == LiveStep::Following
             && let Err(error) = self.delete_digests()
         {
@@ -138,7 +145,7 @@ impl Session {
 }
 
 /// Refuses to end a migration that has no result, unless the operator abandons it.
-pub(crate) fn check_finish(record: &Record, abandon: bool) -> Result<()> {
+pub(crate) fn check_finish(record: &MigrationRecord, abandon: bool) -> Result<()> {
     match record.step() {
         LiveStep::CutOver | LiveStep::RolledBack => Ok(()),
         _ if abandon => Ok(()),
@@ -150,7 +157,7 @@ pub(crate) fn check_finish(record: &Record, abandon: bool) -> Result<()> {
 }
 
 /// Removes the record. A switch that could not be settled is given up, with a warning.
-pub(crate) fn end(record: &Record, reporter: &MigrateReporter) -> Result<Outcome> {
+pub(crate) fn end(record: &MigrationRecord, reporter: &MigrateReporter) -> Result<Outcome> {
     let step = record.step();
     let (next, warning) = match step {
         LiveStep::Pausing | LiveStep::Demoting => (LiveStep::Following, true),

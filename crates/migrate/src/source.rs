@@ -446,7 +446,7 @@ impl SourceNode {
                 let spec = lookup(field("cmd=")?.as_bytes())?.spec();
                 let is_writer =
                     spec.is_write() && spec.flags.contains(Flags::BLOCKING) && field("flags=")?.contains('b');
-                field("id=").filter(|_| is_writer).map(str::to_owned)
+                if is_writer { field("id=").map(str::to_owned) } else { None }
             };
             text.lines().filter_map(id_of_writer).collect()
         }))

@@ -396,9 +396,12 @@ impl WayBack {
     ) -> Result<(), WayBackError> {
         tokio::time::timeout(timeout, self.reach_head(held)).await.unwrap_or_else(|_| {
             let WayBackStatus { is_connected, spooled_bytes, confirmed_bytes, problem, .. } = self.status();
-            let reason = problem.unwrap_or_else(|| match is_connected {
-                true => format!("it has confirmed {confirmed_bytes} of {spooled_bytes} bytes"),
-                false => "it is not connected".to_owned(),
+            let reason = problem.unwrap_or_else(|| {
+                if is_connected {
+                    format!("it has confirmed {confirmed_bytes} of {spooled_bytes} bytes")
+                } else {
+                    "it is not connected".to_owned()
+                }
             });
             Err(WayBackError::Unavailable(format!(
                 "timed out waiting for the other server to catch up: {reason}"

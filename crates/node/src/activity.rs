@@ -53,8 +53,12 @@ impl NodeActivity {
 impl Shards {
     /// Stores the report of a proxy without a node.
     pub(crate) fn add_proxy_report(&self, activity: Option<ProxyActivity>, refused: Option<RefusedCommands>) {
-        activity.into_iter().for_each(|activity| self.add_activity(activity));
-        refused.into_iter().for_each(|refused| self.served().cross_slot().record_report(refused));
+        for activity in activity.into_iter() {
+            self.add_activity(activity);
+        }
+        for refused in refused.into_iter() {
+            self.served().cross_slot().record_report(refused);
+        }
     }
 
     /// Stores the samples of a proxy, except those that have arrived before.

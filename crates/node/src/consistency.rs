@@ -191,7 +191,7 @@ impl Checker {
             self.tracked
                 .lock()
                 .retain(|id, _| *id == ShardId::META || led.iter().any(|shard| shard.id() == *id));
-            led.retain(|shard| shard.group().can_propose() && shard.is_checked());
+            led.retain(|shard| shard.group().can_propose());
             let mut polled = self.poll(&led).await;
             for shard in led {
                 if poll % POLLS_PER_META_CHECK == 0 && !shard.strays(&self.current_map.map()).is_empty() {
@@ -320,7 +320,7 @@ impl Checker {
         Arc::clone(self.tracked.lock().entry(shard).or_default())
     }
 
-    /// The state of the checks of a shard on this node. `None` before format 5.
+    /// The state of the checks of a shard on this node.
     pub fn status(&self, id: ShardId) -> Option<ConsistencyStatus> {
         let tracked = self.tracked(id);
         let progress = tracked.progress.lock();
@@ -328,11 +328,12 @@ impl Checker {
         if id == ShardId::META {
             return Some(progress.meta.status(progress.mismatches, watched_ms));
         }
-        let shard = self.shards.get(id).filter(|shard| shard.is_checked())?;
+        let shard = self.shards.get(id)?;
         let verdict = shard.verdict();
         let status = shard.group().status();
-        let equal =
-            |node: NodeId| progress.equal.get(&node).copied().filter(|_| progress.term == status.term);
+        let equal = |node: NodeId| {
+            if progress.term == status.term { progress.equal.get(&node).copied() } else { None }
+        };
         let others = members(&status).into_iter().filter(|node| *node != self.node);
         Some(ConsistencyStatus {
             diverged: numbers(&verdict.quarantined),

@@ -95,7 +95,11 @@ pub(crate) fn status(options: &NodeOptions, member: &Member) -> io::Result<KeySt
         older_data_keys: state.older.iter().copied().filter(|number| *number != PLAIN).collect(),
         has_plain_data: state.current == PLAIN || state.older.contains(&PLAIN),
         is_rewriting,
-        error: member.reencryption_error.lock().clone().filter(|_| is_rewriting).unwrap_or_default(),
+        error: if is_rewriting {
+            member.reencryption_error.lock().clone().unwrap_or_default()
+        } else {
+            String::new()
+        },
         other_files: files.into_iter().take(FILES_MAX).map(keyed).collect(),
     })
 }

@@ -146,7 +146,7 @@ impl HotKeys {
     fn share_of(&self, database: DatabaseId) -> usize {
         let limit =
             self.map.lock().databases.get(&database).map_or(0, |known| known.limits.nominal_memory_bytes());
-        let share = usize::try_from(limit / MEMORY_SHARE).ok().filter(|_| limit > 0);
+        let share = if limit > 0 { usize::try_from(limit / MEMORY_SHARE).ok() } else { None };
         share.unwrap_or(usize::MAX).clamp(KEY_BYTES_MIN, KEY_BYTES_MAX)
     }
 
@@ -365,7 +365,9 @@ impl Observed for ObservedBatch<'_> {
             counted.sampled.add(used);
             let keys_count = keys.len() as u64;
             let share = KeyUsage { nanos: nanos / keys_count, bytes: bytes / keys_count, calls: 1 };
-            keys.iter().for_each(|key| counted.add(key, share));
+            for key in keys.iter() {
+                counted.add(key, share);
+            }
         }
     }
 }

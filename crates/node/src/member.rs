@@ -251,6 +251,14 @@ impl Member {
     /// Starts the task that adopts the map's format, each time after marking the directory as unreadable for older
     /// versions.
     pub(crate) fn follow_format(self: &Arc<Member>, directory: Arc<Mutex<Option<DataDir>>>) {
+        let replicas = Arc::downgrade(&self.local_replicas);
+        let groups = move || {
+            replicas
+                .upgrade()
+                .map(|replicas| replicas.groups.read().values().cloned().collect())
+                .unwrap_or_default()
+        };
+        self.tasks.spawn("old entries", format::drop_old_entries(groups, self.format.clone()));
         let follow = format::follow(self.current_map.watch(), directory, self.format.clone());
         let member = Arc::clone(self);
         self.tasks.spawn("format", async move {

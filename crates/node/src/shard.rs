@@ -66,7 +66,7 @@ use meridian_router::{
     },
     pubsub::Hub,
 };
-use meridian_topology::{DatabaseId, Feature, NodeId, ShardId, WrittenFormat};
+use meridian_topology::{DatabaseId, NodeId, ShardId, WrittenFormat};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -219,7 +219,7 @@ impl Shard {
         let may_write = |call: &wire::Record<'_>| {
             self.try_with_engine(|engine| engine.script_may_write(database, call)).unwrap_or(false)
         };
-        self.log_space.admit(&mut batch.commands, || self.format.get().has(Feature::EarlyReplies), may_write)
+        self.log_space.admit(&mut batch.commands, may_write)
     }
 
     /// Kills the read-only scripts or functions of `database` that run on this replica, whether or not it leads.
@@ -354,9 +354,10 @@ impl Replica for Shard {
         if batch.session != 0 {
             self.take_log_space(&mut batch)?;
             if may_block(batch.count, &batch.commands) {
-                let heard = match meridian_engine::is_resent(&batch.commands) {
-                    true => claims::Heard::Resent,
-                    false => claims::Heard::Command { now_ms: self.now_ms() },
+                let heard = if meridian_engine::is_resent(&batch.commands) {
+                    claims::Heard::Resent
+                } else {
+                    claims::Heard::Command { now_ms: self.now_ms() }
                 };
                 self.state.questions().claim(batch.session, Arc::clone(&batch.ticket.sink), heard);
             }
@@ -559,7 +560,7 @@ impl Replicas for Shards {
             // A deposed leader runs its function for another second, with libraries that may be stale.
             let had_lease = shard.group.can_read();
             let stats = shard.state.scripts().running().function_stats(database, shard.now_ms(), protocol);
-            stats.filter(|_| had_lease && shard.group.can_read())
+            if had_lease && shard.group.can_read() { stats } else { None }
         };
         self.all().iter().find_map(stats)
     }

@@ -82,7 +82,9 @@ pub(crate) async fn run(member: Weak<Member>) {
             let mut moves =
                 map.databases.exceptional().filter_map(|(id, database)| Some((id, database.moving.clone()?)));
             let next = moves.find(|(_, next)| next.to == shard.id());
-            if let Some((database, next)) = next.filter(|_| !busy.contains_key(&shard.id())) {
+            if let Some((database, next)) = next
+                && !busy.contains_key(&shard.id())
+            {
                 let id = shard.id();
                 let joins = map.databases[&database].joins(&next);
                 let task = in_flight.spawn(run_slot_move(Weak::clone(&member), shard, database, next, joins));
@@ -274,7 +276,9 @@ impl SlotMoveTarget {
 
     /// Takes the next step, as determined by the target shard's state.
     async fn step(&mut self) -> Result<(), Status> {
-        if let Some(obstacle) = self.obstacle().filter(|_| !self.in_flight.given_up) {
+        if let Some(obstacle) = self.obstacle()
+            && !self.in_flight.given_up
+        {
             self.refuse(obstacle);
         }
         let SlotMove { version, from, ref runs, given_up, .. } = self.in_flight;
@@ -307,9 +311,6 @@ impl SlotMoveTarget {
     async fn copy(&mut self, position: CopyPosition) -> Result<(), Status> {
         let begun = Instant::now();
         let is_idle = self.window.is_empty();
-        if !self.member.format.get().has(Feature::StreamedMoves) {
-            return Err(Status::unavailable("this node does not write the cluster's format yet"));
-        }
         // A new shard must record the arrival of the slots, or no later time can be restored until the next backup.
         if is_idle && !self.shard.configure_archive(&self.member.current_map.map()).await {
             return Err(Status::unavailable("the target shard has not begun its archive"));

@@ -36,8 +36,7 @@ pub(crate) async fn verify(options: &NodeOptions) -> Result<VerifiedDirectory, S
             None => ClusterMap::default(),
         };
         let id = identity.map_or(NodeId::default(), |identity| NodeId(identity.node));
-        // Until the cluster writes format 5, a node may be downgraded to a version that does not record its segments.
-        // Encryption raises the directory's format before that, so it decides only if the map is lost.
+        // A start raises the directory's format before the log records its segments, so it decides only if the map is lost.
         let format = if map.epoch == Epoch(0) { inspection.format() } else { map.format };
         let map = Arc::new(map);
         let is_placed = {

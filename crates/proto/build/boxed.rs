@@ -129,9 +129,10 @@ pub(crate) fn generate_calls(service: &ServiceDescriptorProto) -> String {
 fn forward(method: &MethodDescriptorProto) -> String {
     let name = function_name(method);
     let input = streamed_if(method.client_streaming(), path(method.input_type()));
-    let output = match method.server_streaming() {
-        true => format!("Self::{}Stream", method.name()),
-        false => path(method.output_type()),
+    let output = if method.server_streaming() {
+        format!("Self::{}Stream", method.name())
+    } else {
+        path(method.output_type())
     };
     format!(
         "

@@ -21,8 +21,8 @@ pub mod samples;
 /// It guards against an address that has been reassigned to a node of another cluster.
 pub const CLUSTER_HEADER: &str = "meridian-cluster";
 
-/// The header with which a proxy promises heartbeats for its blocked clients on an exec stream. A stream without it is
-/// from a release before 0.6, and is refused.
+/// The header with which a proxy promises heartbeats for its blocked clients on an exec stream. Only the
+/// previous release reads it, and refuses a stream without it.
 pub const HEARTBEATS_HEADER: &str = "meridian-heartbeats";
 
 /// The largest messages of a client or a server, in bytes.

@@ -93,7 +93,7 @@ impl Admission {
         let is_before = |later| resume.as_ref().is_ok_and(|stage| *stage < later);
         AdmissionAttempt {
             is_paused: is_before(AdmissionStage::PauseExempt) && db.pause.is_on(),
-            unconfirmed: self.unconfirmed.filter(|_| is_before(AdmissionStage::Audited)),
+            unconfirmed: if is_before(AdmissionStage::Audited) { self.unconfirmed } else { None },
             resume,
         }
     }
@@ -199,13 +199,14 @@ fn check<'a>(
     if is_limited && let Err(error) = db.limiter.check_size(words) {
         return Err(refuse(over_limit(error, words)));
     }
-    let mut call = match session.listener().is_sentinel() {
-        true => sentinel_port::admit(session, db, words).map_err(refuse)?,
-        false => gate::admit(session, words).map_err(refuse)?,
+    let mut call = if session.listener().is_sentinel() {
+        sentinel_port::admit(session, db, words).map_err(refuse)?
+    } else {
+        gate::admit(session, words).map_err(refuse)?
     };
     let command = call.command;
     let spec = command.spec();
-    // Most commands exist in format 1, so the cluster map is rarely consulted.
+    // Most commands exist in every format, so the cluster map is rarely consulted.
     if spec.format != Format::FIRST && !db.process.router.map().format.includes(spec.format) {
         return Err(refuse(GateRefusal::of(ReplyError::command_too_early(spec), Some(command))));
     }

@@ -268,9 +268,10 @@ impl Connection {
 
     fn exceeds_limit(&mut self) -> bool {
         let limits = self.settings.output_limits;
-        let limit = match self.session.client().flags().contains(ClientFlags::PUBSUB) {
-            true => limits.pubsub,
-            false => limits.normal,
+        let limit = if self.session.client().flags().contains(ClientFlags::PUBSUB) {
+            limits.pubsub
+        } else {
+            limits.normal
         };
         let exceeded = self.guard.exceeded(limit, self.output.waiting_bytes(), Instant::now);
         if exceeded {
@@ -561,7 +562,8 @@ impl Connection {
         let started = Instant::now();
         let flight = self.session.begin_flight(Vec::new(), false);
         let is_for_shards = command.is_for_shards();
-        let reply = match self.refusal_behind_timeout().filter(|_| is_for_shards) {
+        let refusal = if is_for_shards { self.refusal_behind_timeout() } else { None };
+        let reply = match refusal {
             None if is_for_shards => {
                 let reply = Box::pin(with_deadline(self.deadline(), reply));
                 self.unless_disconnected(reader, reply).await
@@ -675,7 +677,7 @@ impl Connection {
                     }
                     _ => {
                         has_ended = true;
-                        noted.iter().for_each(|noted| noted.store(true, Ordering::Relaxed));
+                        for noted in noted.iter() { noted.store(true, Ordering::Relaxed); }
                     }
                 },
             }

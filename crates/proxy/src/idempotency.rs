@@ -9,7 +9,6 @@
 use std::ops::RangeInclusive;
 
 use meridian_command::{EngineCommand, ReplyError, wire};
-use meridian_topology::Feature;
 
 use crate::{DatabaseState, session::Session};
 
@@ -42,21 +41,12 @@ pub(crate) struct IdempotencyEnvelope {
 
 impl IdempotencyEnvelope {
     /// Creates the envelope for a write command.
-    ///
-    /// # Errors
-    /// Fails if the cluster format is too old, so that some replicas may not support idempotency keys.
-    pub(crate) fn new(
-        key: ScopedIdempotencyKey,
-        db: &DatabaseState,
-    ) -> Result<IdempotencyEnvelope, ReplyError> {
-        if !db.process.router.map().format.has(Feature::IdempotencyKeys) {
-            return Err(ReplyError::KEY_TOO_EARLY);
-        }
-        Ok(IdempotencyEnvelope {
+    pub(crate) fn new(key: ScopedIdempotencyKey, db: &DatabaseState) -> IdempotencyEnvelope {
+        IdempotencyEnvelope {
             key,
             keep_ms: db.process.config.load().idempotency_seconds.saturating_mul(1000),
             whole: None,
-        })
+        }
     }
 
     /// Wraps the last record, which begins at `start`, in this envelope.
@@ -85,5 +75,5 @@ pub(crate) fn take(
     if spec.may_block(words) {
         return Err(ReplyError::KEY_WITH_BLOCKING);
     }
-    IdempotencyEnvelope::new(key, db).map(Some)
+    Ok(Some(IdempotencyEnvelope::new(key, db)))
 }

@@ -273,7 +273,8 @@ impl Claim {
             };
             tracing::info!(database, client = client.id, %error, "the link of a Redis replica has ended");
             let has_gap = matches!(error, LinkError::Feed(FeedFailure::Gap(_)));
-            *kept = stream.suspend().filter(|_| !has_gap);
+            let suspended = stream.suspend();
+            *kept = if has_gap { None } else { suspended };
             let is_kept = kept.is_some();
             self.with_place(|place| place.link = None);
             client.kill();

@@ -166,9 +166,10 @@ fn announce(sockets: &[SocketListener], listeners: &[Arc<Listener>]) -> Vec<Boun
         let address = socket.address();
         let tls = socket.tls().is_some();
         let Listener { name, kind } = &**listener;
-        match **listener == Listener::default() {
-            true => tracing::info!(%address, tls, "listening for clients"),
-            false => tracing::info!(%address, tls, name, ?kind, "listening for clients"),
+        if **listener == Listener::default() {
+            tracing::info!(%address, tls, "listening for clients")
+        } else {
+            tracing::info!(%address, tls, name, ?kind, "listening for clients")
         }
         BoundListener { listener: Arc::clone(listener), address, tls }
     });

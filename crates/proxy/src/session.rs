@@ -297,7 +297,7 @@ impl Session {
         let from = self.client().address.ip();
         let Some(login) = accounts.renew(&self.login, from) else { return false };
         show(self.client(), &login);
-        self.open = accounts.verify_open(from).filter(|_| !login.is_proven() && !self.must_log_in);
+        self.open = if !login.is_proven() && !self.must_log_in { accounts.verify_open(from) } else { None };
         self.login = login;
         !self.client().is_leaving()
     }

@@ -16,7 +16,7 @@ use meridian_command::{
     number::parse_i64, wire,
 };
 use meridian_router::{RoutingTable, needs_several_shards, plan::plan};
-use meridian_topology::{DatabaseId, Feature, ShardId, Slot};
+use meridian_topology::{DatabaseId, ShardId, Slot};
 
 use crate::{
     DatabaseState,
@@ -150,9 +150,10 @@ impl PreparedTransaction {
             match queued.command {
                 Command::Proxy(ProxyCommand::ClientCaching) => {
                     let yes = queued.words.last().is_some_and(|word| word.eq_ignore_ascii_case(b"yes"));
-                    remembers = match yes {
-                        true => remembers || mode.contains(TrackingMode::OPTIN),
-                        false => remembers && !mode.contains(TrackingMode::OPTOUT),
+                    remembers = if yes {
+                        remembers || mode.contains(TrackingMode::OPTIN)
+                    } else {
+                        remembers && !mode.contains(TrackingMode::OPTOUT)
                     };
                 }
                 Command::Engine(command) if remembers => {
@@ -200,15 +201,16 @@ impl Transaction {
         self.check(account);
         let key = self.key.take();
         let mut prepared = self.prepare(watched, table, setting, account)?;
-        if let Some(key) = key.filter(|_| prepared.writes()) {
-            prepared.once = Some(IdempotencyEnvelope::new(key, db)?);
+        if let Some(key) = key
+            && prepared.writes()
+        {
+            prepared.once = Some(IdempotencyEnvelope::new(key, db));
         }
         let reads = |command: EngineCommand| !command.spec().is_write();
         // Outside the log, it could not claim a lock, and a script in it could not stray.
         prepared.only_reads = prepared.conditions.is_empty()
             && !setting.crosses
-            && wire::commands(&prepared.records).all(reads)
-            && db.process.router.map().format.has(Feature::UnloggedReadTransactions);
+            && wire::commands(&prepared.records).all(reads);
         Ok(prepared)
     }
 
@@ -338,13 +340,11 @@ impl Transaction {
         for queued in &mut self.queued {
             let words = queued.words();
             // A replica runs a script in its read-only form, but the rules are about the command that was sent.
-            let sent = lookup(words[0]).filter(|_| queued.command.spec().route == Route::Script);
-            queued.denied = match account.is_unrestricted() {
-                true => None,
-                false => account
-                    .rules
-                    .recheck(sent.unwrap_or(queued.command), &words, queued.name, &mut steps)
-                    .err(),
+            let sent = if queued.command.spec().route == Route::Script { lookup(words[0]) } else { None };
+            queued.denied = if account.is_unrestricted() {
+                None
+            } else {
+                account.rules.recheck(sent.unwrap_or(queued.command), &words, queued.name, &mut steps).err()
             };
             if steps.is_exhausted() {
                 self.refusal.get_or_insert(TOO_COSTLY_TO_CHECK);

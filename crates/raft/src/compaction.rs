@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
+use meridian_topology::Format;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::{
@@ -35,6 +36,16 @@ impl Group {
     /// Writes a snapshot now and purges all log entries that it covers. Lagging replicas then need the snapshot.
     pub fn shorten_log(&self) {
         self.0.progress.shorten_log();
+    }
+
+    /// The oldest format among the entries that a start would replay. `None` without any, and until the state is restored.
+    pub fn oldest_format(&self) -> Option<Format> {
+        let progress = &self.0.progress;
+        if progress.is_restored() {
+            Format::known(progress.oldest_format.load(Ordering::Relaxed))
+        } else {
+            None
+        }
     }
 }
 

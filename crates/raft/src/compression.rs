@@ -28,10 +28,7 @@ pub enum Distance {
     #[default]
     Near,
     /// In another region.
-    Abroad {
-        /// The cluster's format allows compression.
-        compresses: bool,
-    },
+    Abroad,
 }
 
 /// Compressed data that no node sends.
@@ -47,13 +44,8 @@ impl From<MalformedCompression> for tonic::Status {
 
 /// Prepares `data` for another region, and tells `machine` how many bytes each database sends. Returns the compressed form if
 /// that is allowed and shorter. Bytes beyond the last of the `owners` belong to no database.
-pub fn for_abroad(
-    data: &[u8],
-    owners: &[OwnedBytes],
-    compresses: bool,
-    machine: &dyn StateMachine,
-) -> Option<Bytes> {
-    let compresses = compresses && (RUN_BYTES_MIN..=DATA_BYTES_MAX).contains(&data.len());
+pub fn for_abroad(data: &[u8], owners: &[OwnedBytes], machine: &dyn StateMachine) -> Option<Bytes> {
+    let compresses = (RUN_BYTES_MIN..=DATA_BYTES_MAX).contains(&data.len());
     if compresses && data.len() > QUICK_BYTES_MAX {
         meridian_rt::blocking::leave_worker();
     }
@@ -112,10 +104,10 @@ pub fn expand(mut runs: &[u8]) -> Result<Bytes, MalformedCompression> {
             || runs.try_get_u32_le().map(|length| length as usize).or(Err(MalformedCompression));
         let [length, stored] = [next_length()?, next_length()?];
         let start = out.len();
-        let run = runs
-            .split_off(..stored)
-            .filter(|_| start + length <= DATA_BYTES_MAX)
-            .ok_or(MalformedCompression)?;
+        if start + length > DATA_BYTES_MAX {
+            return Err(MalformedCompression);
+        }
+        let run = runs.split_off(..stored).ok_or(MalformedCompression)?;
         if stored == length {
             out.extend_from_slice(run);
             continue;
@@ -179,7 +171,7 @@ mod tests {
         let owners: Vec<_> =
             ends.zip(1..).map(|(end, id)| OwnedBytes { owner: Some(DatabaseId(id)), end }).collect();
         let meter = Meter::default();
-        if let Some(compressed) = for_abroad(&data, &owners, true, &meter) {
+        if let Some(compressed) = for_abroad(&data, &owners, &meter) {
             assert_eq!(expand(&compressed).unwrap(), data);
             assert!(
                 (1..compressed.len())

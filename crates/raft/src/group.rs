@@ -257,7 +257,8 @@ impl Group {
         }
         let now = Moment::now();
         self.0.age.note_read(&now);
-        self.0.age.at(applied, &now).filter(|_| self.0.is_participating() && !self.is_quarantined())
+        let age = self.0.age.at(applied, &now)?;
+        (self.0.is_participating() && !self.is_quarantined()).then_some(age)
     }
 
     /// The staleness bound for monitoring, which does not count as a follower read. `None` also on the leader, and if
@@ -553,7 +554,7 @@ pub(crate) fn leadership_of(replica: &RaftReplica) -> Leadership {
                 && replica.progress.is_restored()
                 && unapplied() <= NEARLY_READY_LAG_MAX,
             term: metrics.current_term,
-            leader: metrics.current_leader.filter(|_| metrics.running_state.is_ok()).map(NodeId),
+            leader: if metrics.running_state.is_ok() { metrics.current_leader.map(NodeId) } else { None },
             ready,
         }
     })

@@ -339,7 +339,9 @@ impl PeerLink {
         }
         let stall = self.round_trip.lock().received(answers.received, Instant::now());
         // A large message is slow even without packet loss.
-        if let Some(delay) = stall.filter(|_| self.timeout_extensions() == 1) {
+        if let Some(delay) = stall
+            && self.timeout_extensions() == 1
+        {
             let stall = EventTimes { count: 1, micros: delay.as_micros() as u64 };
             EventTimes::add_to(&mut peer.trouble.lock().stalls, Some(stall));
         }

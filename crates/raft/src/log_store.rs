@@ -244,9 +244,10 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
             if matches!(entry.payload, EntryPayload::Blank) {
                 is_unclean |= self.mark_unclean(&mut entry);
             }
-            match is_volatile(&entry) {
-                true => self.volatile.note_use(),
-                false => all_are_volatile = false,
+            if is_volatile(&entry) {
+                self.volatile.note_use()
+            } else {
+                all_are_volatile = false
             }
             all_may_wait &= self.may_wait(&entry);
             let entry = wire::entry_to_log(entry);

@@ -19,7 +19,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
 use meridian_rt::{blocking::offload, clock::Instant};
-use meridian_topology::{DatabaseId, OwnedBytes};
+use meridian_topology::{DatabaseId, Format, OwnedBytes};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
@@ -83,6 +83,13 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
+    /// The format by whose rules this proposal was applied, if that matters for [`Group::oldest_format`](crate::Group::oldest_format).
+    /// Called after each proposal.
+    fn format_of(&self, payload: &[u8]) -> Option<Format> {
+        let _ = payload;
+        None
+    }
+
     /// Begins a snapshot of the state as of the last entry that was applied. Called between two applies; must be cheap.
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource>;
 
@@ -101,7 +108,7 @@ pub trait SnapshotSource: Send {
     /// [`io::ErrorKind::Interrupted`] if the state is gone. The snapshot is then abandoned.
     fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>>;
 
-    /// The databases whose data the last chunk has. Must be empty while a node may run that cannot read them from the file.
+    /// The databases whose data the last chunk has.
     fn owners(&mut self) -> Vec<OwnedBytes> {
         Vec::new()
     }
@@ -168,6 +175,9 @@ impl Applier {
         let reply = apply_marked(&*self.machine, &self.mark, index, payload)
             .inspect_err(|_| self.progress.break_off())?;
         let is_slow_to_replay = self.replay_time.add(begun.elapsed(), self.snapshots.length());
+        if let Some(format) = self.machine.format_of(payload) {
+            self.progress.oldest_format.fetch_min(format.number(), Ordering::Relaxed);
+        }
         if self.machine.take_snapshot_request() || is_slow_to_replay {
             self.progress.request_snapshot();
         }
@@ -256,6 +266,7 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.replay_time.reset();
+        self.progress.oldest_format.store(u32::MAX, Ordering::Relaxed);
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
         SnapshotBuilder::new(self.snapshots.clone(), meta, self.machine.begin_snapshot())
     }

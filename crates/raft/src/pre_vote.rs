@@ -231,7 +231,10 @@ fn may_elect_unclean(replica: &RaftReplica, voter_sets: &[BTreeSet<u64>], mut ta
 
 /// Adopts the newest term that a voter reported: in an older one this replica could never be elected.
 async fn adopt(replica: &RaftReplica, newer: Option<Vote>) {
-    let Some(vote) = newer.filter(|_| !replica.is_promised(Duration::ZERO)) else { return };
+    if replica.is_promised(Duration::ZERO) {
+        return;
+    }
+    let Some(vote) = newer else { return };
     if let Err(error) = replica.vote(VoteRequest::new(vote, replica.progress.last_logged())).await {
         tracing::debug!(shard = %replica.shard, %error, "the newer term was not adopted");
     }

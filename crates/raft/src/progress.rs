@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
 };
 
 use meridian_storage::GroupLog;
@@ -42,6 +42,8 @@ pub(crate) struct ApplyProgress {
     restoring: watch::Sender<RestoreStatus>,
     /// Purge the whole log after the next snapshot, keeping no tail.
     pub(crate) without_tail: AtomicBool,
+    /// The number of the oldest format among the entries that were applied since the last snapshot began; `u32::MAX` without any.
+    pub(crate) oldest_format: AtomicU32,
     /// An entry of a new term was applied.
     pub(crate) new_term: Notify,
     /// The log has outgrown `snapshot_at`.
@@ -65,6 +67,7 @@ impl ApplyProgress {
             quarantined: RwLock::default(),
             restoring: watch::Sender::new(RestoreStatus::Done),
             without_tail: AtomicBool::new(false),
+            oldest_format: AtomicU32::new(u32::MAX),
             new_term: Notify::new(),
             log_is_long: Notify::new(),
             closed: CancellationToken::new(),

@@ -50,9 +50,10 @@ impl ServiceContext {
     /// removed node, or whose marks show a disk rollback.
     fn sender(&self, envelope: Option<&pb::Envelope>) -> Result<u64, Status> {
         let sender = self.address(envelope)?;
-        match self.observe(envelope) {
-            true => Ok(sender),
-            false => Err(Status::failed_precondition("a node has lost acknowledged data")),
+        if self.observe(envelope) {
+            Ok(sender)
+        } else {
+            Err(Status::failed_precondition("a node has lost acknowledged data"))
         }
     }
 
@@ -88,9 +89,10 @@ impl ServiceContext {
     /// The replica of a shard, if it takes part in its group.
     fn replica(&self, shard: u32) -> Result<Arc<RaftReplica>, Status> {
         let replica = self.any_replica(shard)?;
-        match replica.is_participating() {
-            true => Ok(replica),
-            false => Err(Status::unavailable("the replica has to be rebuilt")),
+        if replica.is_participating() {
+            Ok(replica)
+        } else {
+            Err(Status::unavailable("the replica has to be rebuilt"))
         }
     }
 }
@@ -130,9 +132,10 @@ async fn answer_vote(
         VoteResponse::new(replica.with_metrics(|metrics| metrics.vote), None, false)
     } else {
         let question = VoteRequest::new(vote, last);
-        match request.preliminary {
-            true => replica.would_vote(&question),
-            false => replica.vote(question).await.map_err(stopped)?,
+        if request.preliminary {
+            replica.would_vote(&question)
+        } else {
+            replica.vote(question).await.map_err(stopped)?
         }
     };
     // The old leader may have renewed its lease while the vote was being synced. The vote is then withheld.

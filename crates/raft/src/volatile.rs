@@ -141,7 +141,9 @@ impl VolatileAppends {
         unsynced.appends.back_mut().into_iter().for_each(|last| last.needs_sync = needs_sync);
         let released = unsynced.release(now);
         drop(unsynced);
-        released.into_iter().for_each(|acknowledge| acknowledge(Ok(())));
+        for acknowledge in released.into_iter() {
+            acknowledge(Ok(()));
+        }
     }
 
     fn synced(&self, number: u64, result: io::Result<()>) {

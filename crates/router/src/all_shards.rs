@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_command::{EngineCommand, ReplyError, wire};
 use meridian_rt::{Backoff, Retry, clock::Instant, random};
-use meridian_topology::{DatabaseId, Feature};
+use meridian_topology::DatabaseId;
 use tokio::sync::oneshot;
 
 use crate::{
@@ -102,8 +102,7 @@ impl Router {
                 self.execute(link, commands.for_client(call.client).planned_at(version)).await?.0,
             ]);
         }
-        let is_transaction = table.cross_shard(call.database).has_transactions()
-            || call.changes_functions() && table.format().has(Feature::Transactions);
+        let is_transaction = table.cross_shard(call.database).has_transactions() || call.changes_functions();
         if is_transaction && call.is_of_client() {
             let reply =
                 self.transact_framed((call.database, call.client), &call.commands, deadline::current()).await;
@@ -163,7 +162,8 @@ impl Router {
             let refused = answers
                 .iter()
                 .position(|answer| answer.as_ref().is_ok_and(|reply| reply.get(4) == Some(&b'-')));
-            let Some(refused) = refused.filter(|_| failed.is_none()) else {
+            let refused = if failed.is_none() { refused } else { None };
+            let Some(refused) = refused else {
                 return match failed {
                     None => Ok(held),
                     Some(error) => {
@@ -199,7 +199,7 @@ impl Router {
         time: Duration,
     ) -> PendingShardReply {
         let is_owner = held.owners.iter().any(|owner| owner.shard() == link.shard());
-        let record = if is_owner && self.map().format.has(Feature::SlotHolds) {
+        let record = if is_owner {
             let version = held.table.version_on(database, link.shard());
             let numbers = [version, held.token, time.as_millis() as u64].map(u64::to_le_bytes);
             wire::record(EngineCommand::HoldSlots, &numbers.each_ref().map(|number| &number[..]))

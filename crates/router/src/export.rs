@@ -58,13 +58,13 @@ pub struct DatabaseExport {
 pub struct ShardPosition {
     /// The shard.
     pub shard: ShardId,
-    /// The index of the last entry; 0 from nodes before format 5, like `time_ms`.
+    /// The index of the last entry.
     pub index: u64,
     /// The time of that entry, in Unix milliseconds.
     pub time_ms: u64,
     /// The archive's timeline that has the database's changes after that entry; 0 if they are not recorded.
     pub timeline: u64,
-    /// The id of the log's branch that has that entry; 0 before format 6, or without an archive.
+    /// The id of the log's branch that has that entry; 0 without an archive.
     pub branch: u64,
     /// Equal revisions of a database mean equal data in this shard. 0: unknown.
     pub revision: u64,

@@ -183,7 +183,7 @@ pub(crate) async fn follow_replica(
         let was_candidate = std::mem::replace(&mut elected, hints.newly_elected(leader)) == leader;
         let is_new = elected.is_some() || was_candidate;
         let Some(leader) = leader.filter(|leader| link.target() != Some(*leader)) else { continue };
-        let held = router.upgrade().filter(|_| is_new);
+        let held = if is_new { router.upgrade() } else { None };
         match held.and_then(|router| unprobed_target(&router, link.shard(), leader)) {
             Some(target) => link.retarget(leader, target),
             // A replica names its leader before that accepts commands, so one probe is not enough. No command may come

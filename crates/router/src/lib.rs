@@ -31,6 +31,7 @@ mod router;
 mod scripts;
 pub mod search;
 mod settings;
+pub mod shares;
 mod stats;
 mod table;
 mod transaction;
@@ -61,5 +62,5 @@ pub use stats::usage_relay::{RelayedUsage, push_usage};
 pub use stats::warnings::CrossSlotWarnings;
 pub use table::RoutingTable;
 pub use transaction::{
-    DatabaseCounts, FoundElements, TransactionCounts, Turn, home_link, is_export_lock, needs_several_shards,
+    DatabaseCounts, FoundElements, TransactionCounts, Turn, host_link, is_export_lock, needs_several_shards,
 };

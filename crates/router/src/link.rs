@@ -570,7 +570,8 @@ impl Link {
             if state.is_paused && state.awaits_write_before(state.sent) {
                 break;
             }
-            let Some((_, target)) = state.target.clone().filter(|_| !state.is_paused) else {
+            let target = if state.is_paused { None } else { state.target.clone() };
+            let Some((_, target)) = target else {
                 self.search(state, None);
                 return;
             };

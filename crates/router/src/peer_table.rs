@@ -295,7 +295,9 @@ mod tests {
         let mut probes = [0; 4];
         for _ in 0..12 {
             let probed = round(&table, &[Some(1), Some(2), Some(3), Some(90)]).await;
-            probed.into_iter().for_each(|node| probes[node as usize] += 1);
+            for node in probed.into_iter() {
+                probes[node as usize] += 1;
+            }
         }
         assert_eq!(probes, [12, 12, 6, 1]);
         assert!(table.is_distant(NodeId(3)) && !table.is_distant(NodeId(2)));

@@ -109,7 +109,8 @@ pub fn plan(
 
 fn only_one(table: &RoutingTable, database: DatabaseId) -> Option<usize> {
     let mut owners = table.owners(database);
-    owners.next().filter(|_| owners.len() == 0)
+    let first = owners.next()?;
+    (owners.len() == 0).then_some(first)
 }
 
 fn owner(table: &RoutingTable, database: DatabaseId, key: &[u8]) -> Result<usize, ReplyError> {

@@ -89,7 +89,7 @@ struct InFlightRedirects {
 impl RedirectQueue {
     /// Whether a client's next part may be sent.
     fn may_follow(&self, client: u64, to: Option<ShardId>) -> bool {
-        let in_flight = self.in_flight.get(&client).filter(|_| client != 0);
+        let in_flight = if client != 0 { self.in_flight.get(&client) } else { None };
         in_flight.is_none_or(|in_flight| to.is_some() && in_flight.to == to)
     }
 

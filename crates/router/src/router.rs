@@ -360,7 +360,10 @@ impl Router {
     /// The client-side caches of this process, if the database has any.
     pub(crate) fn caches_of(&self, database: DatabaseId) -> Option<Arc<dyn ClientCaches>> {
         let is_tracked = self.tracks.lock().contains(&database);
-        self.caches.get().filter(|_| is_tracked)?.upgrade()
+        if !is_tracked {
+            return None;
+        }
+        self.caches.get()?.upgrade()
     }
 
     pub(crate) fn this(&self) -> Option<Arc<Router>> {

@@ -21,7 +21,7 @@ use meridian_search::{
     IndexPoint, Operation, Part, QueryOptions, Request, Schema, ShardReply, ShardRequest, Stage, Value,
     WordCounts, edit,
 };
-use meridian_topology::{DatabaseId, Feature, ShardId, Slot};
+use meridian_topology::{DatabaseId, ShardId, Slot};
 
 use crate::{
     Link, Router, RoutingTable, ShardCall,
@@ -73,7 +73,6 @@ pub struct Question<'a> {
     pub args: &'a [&'a [u8]],
     /// Its result [depends on the words](Request::scores_words) of all shards.
     pub scores_words: bool,
-    /// Any but [`Stage::Whole`] needs [`Feature::LiveSearch`].
     pub stage: Stage,
     /// With it, the query fails with [`ShardReply::CHANGED`] unless its result has been the same since then.
     pub since: Option<&'a Watch>,
@@ -153,7 +152,7 @@ impl SearchClient<'_> {
             permitted: &permitted,
             args,
             word_counts: WordCounts::default(),
-            options: None,
+            options: QueryOptions { time_max: TIME_MIN, watch: 0, stage: Stage::Whole },
         };
         let part = replica.search(self.database, table.version_on(self.database, shard), asked, &request)?;
         Some((request, part))
@@ -238,12 +237,11 @@ impl SearchClient<'_> {
         let permitted: Vec<&[u8]> = self.permitted.iter().map(Vec::as_slice).collect();
         let time_max =
             round.deadline.saturating_duration_since(Instant::now()).mul_f64(TIME_SHARE).max(TIME_MIN);
-        let has_options = table.format().has(Feature::LiveSearch);
         let first = table.owner(self.database, Slot::default()).ok_or(ReplyError::NO_MAP)?;
         let links = std::iter::once(first).chain(table.owners(self.database).filter(|link| *link != first));
         let mut asked = Vec::new();
         for (at, link) in links.take(count).enumerate() {
-            let options = has_options.then(|| QueryOptions { time_max, watch: (round.watch)(at), stage });
+            let options = QueryOptions { time_max, watch: (round.watch)(at), stage };
             let record =
                 ShardRequest { operation, permitted: &permitted, args, word_counts, options }.record();
             let link = Arc::clone(table.link(link));
@@ -265,10 +263,9 @@ impl SearchClient<'_> {
         may_follow: bool,
     ) -> Result<(Asked, ShardReply), ReplyError> {
         let mut followed = None;
-        if let Some(bound) = self
-            .freshness
-            .filter(|_| may_follow)
-            .and_then(|freshness| freshness.bound(link.shard(), slot_version))
+        if may_follow
+            && let Some(bound) =
+                self.freshness.and_then(|freshness| freshness.bound(link.shard(), slot_version))
         {
             followed =
                 Box::pin(self.router.read_nearest_replica(&link, self.database, bound, 1, record.clone()))
@@ -305,7 +302,9 @@ impl SearchClient<'_> {
             [b'-', line @ ..] => Err(ReplyError::from_bytes(line.to_vec())),
             reply => Ok(reply == b":1\r\n"),
         });
-        if let Some(freshness) = self.freshness.filter(|_| applied.is_ok()) {
+        if let Some(freshness) = self.freshness
+            && applied.is_ok()
+        {
             freshness
                 .note(shard.link.shard(), ReadPoint { index: shard.link.index(), ..ReadPoint::default() });
         }

@@ -42,7 +42,7 @@ use groups::Admission;
 pub(crate) use groups::TransactionGroups;
 pub(crate) use pipeline::RunWaiter;
 pub use pop::FoundElements;
-pub use program::home_link;
+pub use program::host_link;
 pub use turns::Turn;
 pub(crate) use turns::Turns;
 

@@ -2,7 +2,7 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use crate::{order, raise::positioned, work};
+use crate::{legacy::prices, order, raise::positioned, work};
 
 /// Creates the library's table.
 pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
@@ -19,7 +19,7 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
         let function = lua.create_function(move |lua, args: MultiValue| {
             let mut value = argument(lua, &args, 0, name)?;
             for index in 1..args.len() {
-                work::spend_if_bounded(0)?;
+                prices::spend_if_bounded(0)?;
                 value = f(value, argument(lua, &args, index, name)?);
             }
             Ok(signed(value))

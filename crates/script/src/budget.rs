@@ -33,7 +33,7 @@ pub(crate) unsafe fn begin_step(state: *mut ffi::lua_State) {
 /// Instructions per second of `os.clock`, which is derived from the instruction count instead of a real clock.
 const PER_SECOND: f64 = 100_000_000.0;
 
-/// Versions that wrote log entries of format 1 counted little besides instructions, however long those took. A script
+/// Entries without [`Feature::ScriptWork`] count little besides instructions, however long those take. A script
 /// in such an entry must stop at the same instruction as it did there, unless it does so much work that no replica can
 /// have finished it. That bound is this factor times the run's limit, or times the default limit if that is larger.
 const FIRST_FORMAT_TIMES: u64 = 300;
@@ -60,7 +60,8 @@ pub(crate) fn is_too_long(text: &[u8]) -> bool {
 pub(crate) struct Budget {
     /// The format of the run's log entry: [`RunOptions::format`](crate::RunOptions::format).
     format: Rc<Cell<Format>>,
-    /// The instructions used, by the counting rules of format 1. Later formats use the counter in [`work`].
+    /// The instructions used, as entries without [`Feature::ScriptWork`] count them. Later formats use the counter in
+    /// [`work`].
     used: Rc<Cell<u64>>,
     limit: Rc<Cell<u64>>,
     over: Rc<Cell<bool>>,

@@ -23,7 +23,9 @@ use smallvec::SmallVec;
 use crate::{
     Refused, ScriptHost,
     budget::Budget,
-    float, order, raise,
+    float,
+    legacy::prices,
+    order, raise,
     reply::{self, Scalar},
     stage::{push_text, string_at},
     work,
@@ -127,7 +129,7 @@ impl Gate {
         let mut reply = self.reply.take();
         reply.clear();
         let mut work = CALL_INSTRUCTIONS;
-        work::add_if_full_prices(words.as_ref().map_or(0, |words| words.len() * WORD_INSTRUCTIONS));
+        prices::add_if_full_prices(words.as_ref().map_or(0, |words| words.len() * WORD_INSTRUCTIONS));
         let executed = self.execute(words, is_reply_used, &mut work, &mut reply);
         self.reply.set(reply);
         let failure = match (self.budget.charge(work), executed) {
@@ -157,7 +159,7 @@ impl Gate {
                 }
             }
         };
-        work::add_if_full_prices(ERROR_INSTRUCTIONS);
+        prices::add_if_full_prices(ERROR_INSTRUCTIONS);
         if protected {
             return raise::error_table(lua, lua.create_string(failed)?);
         }
@@ -176,7 +178,7 @@ impl Gate {
         let words: &[&[u8]] = &words.iter().map(|word| &**word).collect::<SmallVec<_, FEW>>();
         let size = |bytes: usize| (bytes / BYTES_PER_INSTRUCTION) as u64;
         *work += size(words.iter().map(|word| word.len()).sum());
-        if work::is_bounded() && *work > self.budget.left() {
+        if work::format().has(Feature::ScriptBounds) && *work > self.budget.left() {
             return Err(String::from(work::Over).into_bytes());
         }
         let (command, name) = self.checked(words)?;
@@ -302,7 +304,7 @@ fn number(number: f64) -> Vec<u8> {
     match float::integer(number) {
         Some(integer) => integer.to_string().into_bytes(),
         None => {
-            work::add_if_bounded(work::NUMBER);
+            prices::add_if_bounded(work::NUMBER);
             float::exact(number).into_bytes()
         }
     }
@@ -334,7 +336,7 @@ impl Gate {
     }
 
     fn knows(&self, command: Command) -> bool {
-        // Most commands exist since format 1, so the host need not be asked.
+        // Most commands exist, so the host need not be asked.
         command.spec().format == Format::FIRST || self.ask(|host| host.knows(command))
     }
 }
@@ -346,7 +348,7 @@ pub(crate) fn acl_check(gate: &Gate, args: &MultiValue) -> Result<bool, Vec<u8>>
     }
     work::add(4 * work::VALUE);
     let bytes: usize = args.iter().filter_map(Value::as_string).map(|text| text.as_bytes().len()).sum();
-    work::spend_if_bounded(args.len() * work::VALUE + bytes).map_err(String::from)?;
+    prices::spend_if_bounded(args.len() * work::VALUE + bytes).map_err(String::from)?;
     let words =
         args.iter().map(word).collect::<Option<Vec<_>>>().ok_or_else(|| BAD_ARGUMENT.as_bytes().to_vec())?;
     let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();

@@ -1,13 +1,14 @@
 //! Formats floating-point numbers and converts them to integers, as C does.
 
 use meridian_command::number::shortest;
+use meridian_topology::Feature;
 
 use crate::work;
 
 /// Formats a number so that it parses back to the same value. Formats with full prices (5 and later) use the shortest
 /// such text, and earlier formats use 17 significant digits.
 pub(crate) fn exact(value: f64) -> String {
-    if work::has_full_prices() { shortest(value) } else { general(value, 17) }
+    if work::format().has(Feature::ScriptFullPrices) { shortest(value) } else { general(value, 17) }
 }
 
 /// Formats with `precision` significant digits, as C's `%.{n}g`.

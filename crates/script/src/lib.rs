@@ -18,6 +18,7 @@ mod endless;
 mod float;
 mod host;
 mod json;
+mod legacy;
 mod library;
 mod log;
 mod maths;

@@ -10,6 +10,7 @@ use mlua::{Function, Lua, MultiValue, Table, Value};
 
 use crate::{
     Program, RunOptions,
+    legacy::prices,
     order::{OrderedKey, sorted_keys},
     raise,
     run::with_stack,
@@ -111,7 +112,7 @@ impl Registry {
         let functions = functions
             .as_mut()
             .ok_or("ERR redis.register_function can only be called on FUNCTION LOAD command")?;
-        work::add_if_bounded(functions.len() * function.info.name.len() / 128);
+        prices::add_if_bounded(functions.len() * function.info.name.len() / 128);
         if functions.iter().any(|other| other.info.name == function.info.name) {
             return Err("ERR Function already exists in the library");
         }
@@ -126,7 +127,7 @@ pub(crate) fn register_function(lua: &Lua, registry: &Rc<Registry>) -> mlua::Res
     lua.create_function(move |lua, args: MultiValue| {
         let function = read(lua, &args);
         // Reading also fails when the budget runs out.
-        work::spend_if_bounded(0)?;
+        prices::spend_if_bounded(0)?;
         let function = function.map_err(|text| raise::table([b"ERR ", &text[..]].concat()))?;
         registry.add(function).map_err(raise::table)
     })
@@ -155,7 +156,7 @@ fn read(lua: &Lua, args: &MultiValue) -> Result<Registered, Vec<u8>> {
 
 fn text(lua: &Lua, value: &Value) -> Option<Vec<u8>> {
     let text = lua.coerce_string(value.clone()).ok().flatten()?;
-    work::spend_if_bounded(work::VALUE + text.as_bytes().len()).ok()?;
+    prices::spend_if_bounded(work::VALUE + text.as_bytes().len()).ok()?;
     Some(text.as_bytes().to_vec())
 }
 

@@ -5,7 +5,7 @@
 
 use mlua::{Error, Lua, Value};
 
-use crate::work;
+use crate::legacy::prices;
 
 /// The error of a function that would return too many values.
 pub(crate) const TOO_MANY_RESULTS: &str = "too many results to unpack";
@@ -27,7 +27,7 @@ pub(crate) fn positioned(lua: &Lua, text: impl AsRef<[u8]>) -> Error {
 /// Creates an error whose message starts with the source position of the caller at stack level `level`.
 pub(crate) fn positioned_at(lua: &Lua, level: usize, text: impl AsRef<[u8]>) -> Error {
     // The copy stays outside the script's memory until Lua collects the error.
-    work::add_if_bounded(text.as_ref().len());
+    prices::add_if_bounded(text.as_ref().len());
     let mut whole = Vec::new();
     lua.inspect_stack(level, |caller| {
         if let Some(line) = caller.current_line() {

@@ -5,6 +5,7 @@ use mlua::{Lua, Table, Value};
 
 use crate::{
     float,
+    legacy::prices,
     order::{self, OrderedKey},
     raise, work,
 };
@@ -71,7 +72,7 @@ impl<'a> Scalar<'a> {
 pub(crate) fn to_lua(lua: &Lua, resp: &mut &[u8], protocol: Protocol) -> mlua::Result<Option<Value>> {
     work::spend(work::VALUE)?;
     let is_table = matches!(resp.first(), Some(b'*' | b'%' | b'~' | b'+'));
-    work::spend_if_full_prices(if is_table { TABLE_WORK } else { 2 * work::VALUE })?;
+    prices::spend_if_full_prices(if is_table { TABLE_WORK } else { 2 * work::VALUE })?;
     if let Some(scalar) = Scalar::take(resp, protocol) {
         return scalar.into_lua(lua).map(Some);
     }
@@ -165,7 +166,7 @@ pub(crate) fn error_of(value: &Value) -> mlua::Result<Option<ReplyError>> {
     let Value::Table(table) = value else { return Ok(None) };
     Ok(match table.raw_get("err")? {
         Value::String(text) => {
-            work::add_if_bounded(text.as_bytes().len() / 4);
+            prices::add_if_bounded(text.as_bytes().len() / 4);
             Some(ReplyError::from_bytes(text.as_bytes().to_vec()))
         }
         _ => None,
@@ -204,7 +205,7 @@ fn write(value: &Value, spoken: Protocol, out: &mut ReplyWriter<'_>, depth: usiz
 }
 
 fn write_table(table: &Table, spoken: Protocol, out: &mut ReplyWriter<'_>, depth: usize) -> mlua::Result<()> {
-    work::spend_if_full_prices(TABLE_WORK)?;
+    prices::spend_if_full_prices(TABLE_WORK)?;
     if let Value::String(text) = table.raw_get("ok")? {
         out.raw(&[b"+", &one_line(&text.as_bytes())[..], b"\r\n"].concat());
         return Ok(());
@@ -230,7 +231,7 @@ fn write_table(table: &Table, spoken: Protocol, out: &mut ReplyWriter<'_>, depth
         && let (Value::String(format), Value::String(text)) =
             (inner.raw_get("format")?, inner.raw_get("string")?)
     {
-        work::spend_if_bounded(format.as_bytes().len())?;
+        prices::spend_if_bounded(format.as_bytes().len())?;
         let mut three = String::from_utf8_lossy(&format.as_bytes()).into_owned();
         three.retain(|letter| letter.is_ascii());
         out.verbatim(&format!("{three:<3}")[..3], &text.as_bytes());
@@ -239,8 +240,8 @@ fn write_table(table: &Table, spoken: Protocol, out: &mut ReplyWriter<'_>, depth
     // The elements are counted first, because `mlua` cannot hold references to all of them at once.
     let mut length = 0;
     while !table.raw_get::<Value>(length + 1)?.is_nil() {
-        work::add_if_long_runs(4);
-        work::spend_if_bounded(3)?;
+        prices::add_if_long_runs(4);
+        prices::spend_if_bounded(3)?;
         length += 1;
     }
     out.array(length);

@@ -510,7 +510,7 @@ fn describe(lua: &Lua, problem: Value) -> mlua::Result<Value> {
             table
         }
     };
-    let levels = if work::is_bounded() { LEVELS_MAX } else { usize::MAX };
+    let levels = if work::format().has(Feature::ScriptBounds) { LEVELS_MAX } else { usize::MAX };
     for level in 1..levels {
         match place(lua, level) {
             None => break,

@@ -1,9 +1,11 @@
 //! The Lua library `struct`: packs and unpacks values in C's binary layouts.
 
+use meridian_topology::Feature;
 use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::{
     float,
+    legacy::prices,
     raise::{TOO_MANY_RESULTS, positioned},
     sandbox::VALUES_MAX,
     work,
@@ -46,7 +48,7 @@ impl<'f> FormatReader<'f> {
     fn number(&mut self) -> Result<Option<usize>, String> {
         let mut found = None;
         while let Some((digit, rest)) = self.rest.split_first().filter(|(digit, _)| digit.is_ascii_digit()) {
-            work::spend_if_bounded(1)?;
+            prices::spend_if_bounded(1)?;
             let value: usize = found.unwrap_or(0);
             if value > (i32::MAX as usize) / 10 || value * 10 > i32::MAX as usize - usize::from(digit - b'0')
             {
@@ -137,7 +139,7 @@ fn pack(lua: &Lua, args: &MultiValue) -> mlua::Result<mlua::String> {
     let mut at = 1;
     while let Some(item) = format.next().map_err(|text| positioned(lua, text))? {
         // `out` is not part of the Lua state, so the memory limit does not bound it. Older log entries keep their results.
-        if work::has_full_prices() && crate::budget::is_too_long(&out) {
+        if work::format().has(Feature::ScriptFullPrices) && crate::budget::is_too_long(&out) {
             return Err(positioned(lua, "the values are too large to be packed"));
         }
         let padding = format.padding(item, out.len());

@@ -19,10 +19,10 @@ use std::{
 };
 
 use meridian_command::Limit;
-use meridian_topology::{Feature, Format};
+use meridian_topology::Format;
 use mlua::ffi::lua_State;
 
-use crate::raise;
+use crate::{legacy, raise};
 
 unsafe extern "C" {
     fn luai_beginwork();
@@ -60,12 +60,11 @@ pub(crate) struct Over;
 
 impl Over {
     fn text(self) -> &'static str {
-        match is_killed() {
-            true => "Error running script. Script killed by user with SCRIPT KILL.",
-            false => {
-                exceed(Limit::Work);
-                "script exceeded its limit of instructions"
-            }
+        if is_killed() {
+            "Error running script. Script killed by user with SCRIPT KILL."
+        } else {
+            exceed(Limit::Work);
+            "script exceeded its limit of instructions"
         }
     }
 }
@@ -91,9 +90,7 @@ pub(crate) fn begin() {
 }
 
 thread_local! {
-    static FULL_PRICES: Cell<bool> = const { Cell::new(false) };
-    static BOUNDED: Cell<bool> = const { Cell::new(false) };
-    static LONG_RUNS: Cell<bool> = const { Cell::new(false) };
+    static FORMAT: Cell<Format> = const { Cell::new(Format::FIRST) };
     static EXCEEDED: Cell<Option<Limit>> = const { Cell::new(None) };
     /// The count at which the run has exhausted its budget.
     static END: Cell<u64> = const { Cell::new(u64::MAX) };
@@ -138,54 +135,6 @@ pub(crate) fn report_long() {
     unsafe { luai_reportlong() };
 }
 
-/// Whether the run's log entry has a format with full prices.
-pub(crate) fn has_full_prices() -> bool {
-    FULL_PRICES.get()
-}
-
-/// Like [`spend`], for work that earlier formats do not count.
-///
-/// # Errors
-/// If the run has exhausted its budget.
-pub(crate) fn spend_if_full_prices(count: usize) -> Result<(), Over> {
-    if FULL_PRICES.get() { spend(count) } else { Ok(()) }
-}
-
-/// Like [`add`], for work that earlier formats do not count.
-pub(crate) fn add_if_full_prices(count: usize) {
-    if FULL_PRICES.get() {
-        add(count);
-    }
-}
-
-/// Whether the run's log entry has [`Feature::ScriptBounds`].
-pub(crate) fn is_bounded() -> bool {
-    BOUNDED.get()
-}
-
-/// Like [`spend`], for work that counts only if [`is_bounded`].
-///
-/// # Errors
-/// If the run has exhausted its budget.
-pub(crate) fn spend_if_bounded(count: usize) -> Result<(), Over> {
-    if BOUNDED.get() { spend(count) } else { Ok(()) }
-}
-
-/// Like [`add`], for work that counts only if [`is_bounded`].
-pub(crate) fn add_if_bounded(count: usize) {
-    if BOUNDED.get() {
-        add(count);
-    }
-}
-
-/// Like [`add`], for work that counts only with [`Feature::AtomicStops`]. A run may then take seconds, so no function may
-/// take much longer per unit than the others.
-pub(crate) fn add_if_long_runs(count: usize) {
-    if LONG_RUNS.get() {
-        add(count);
-    }
-}
-
 /// Calls `create`. The Lua states that it creates hash all bytes of a string if `is_whole`, and otherwise at most 32.
 pub(crate) fn hashing_whole_strings<T>(is_whole: bool, create: impl FnOnce() -> T) -> T {
     // SAFETY: see `begin`.
@@ -196,13 +145,17 @@ pub(crate) fn hashing_whole_strings<T>(is_whole: bool, create: impl FnOnce() -> 
     created
 }
 
+/// The format of the run's log entry.
+pub(crate) fn format() -> Format {
+    FORMAT.get()
+}
+
 /// Selects the prices of a log entry format for all following work.
 pub(crate) fn price_for(format: Format) {
-    FULL_PRICES.set(format.has(Feature::ScriptFullPrices));
-    BOUNDED.set(format.has(Feature::ScriptBounds));
-    LONG_RUNS.set(format.has(Feature::AtomicStops));
+    FORMAT.set(format);
+    let [full, bounded, long_runs] = legacy::prices::switches(format).map(c_int::from);
     // SAFETY: see `begin`.
-    unsafe { luai_setprices(FULL_PRICES.get().into(), BOUNDED.get().into(), LONG_RUNS.get().into()) };
+    unsafe { luai_setprices(full, bounded, long_runs) };
 }
 
 /// Removes the limit at the end of a run, so that further work stops nothing.
@@ -259,7 +212,7 @@ pub(crate) fn done() -> u64 {
     unsafe { luai_workdone() }
 }
 
-/// Resets the surcharge that interned strings pay for hash collisions before format 7. Called when a Lua state is reset.
+/// Resets the surcharge that interned strings pay for hash collisions without whole hashes. Called when a Lua state is reset.
 pub(crate) fn forget_crowd() {
     // SAFETY: see `begin`.
     unsafe { luai_forgetcrowd() };

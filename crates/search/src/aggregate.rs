@@ -138,7 +138,9 @@ pub(crate) fn inputs(steps: &[Step]) -> Result<Vec<&Bytes>, ReplyError> {
             Step::Limit(..) => {}
         }
         used.retain(|name| known.insert(*name));
-        if let Some(name) = used.first().filter(|_| is_grouped) {
+        if let Some(name) = used.first()
+            && is_grouped
+        {
             return Err(not_loaded(name));
         }
         inputs.extend(used);

@@ -5,7 +5,7 @@ use crate::{
 };
 
 /// The number of documents, that of their words, and for each word of a query the documents that have it. The counts of the
-/// words' other forms follow from the end backwards, where release 0.6 has none. The order is that of their evaluation, which
+/// words' other forms follow from the end backwards. The order is that of their evaluation, which
 /// depends on the query and the schema alone. Empty if the shard's own statistics apply.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WordCounts<'a>(pub &'a [[u8; 8]]);

@@ -100,7 +100,9 @@ impl<'a> Request<'a> {
         }
         let mut list = KeyList::default();
         list.bytes.reserve_exact(keys.iter().map(|key| size_of::<u32>() + key.len()).sum());
-        keys.into_iter().for_each(|key| _ = list.push(key));
+        for key in keys.into_iter() {
+            _ = list.push(key)
+        }
         list
     }
 }

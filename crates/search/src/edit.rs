@@ -57,9 +57,6 @@ pub fn apply(
                     .require(Feature::TemporaryIndexes)
                     .map_err(|incomplete| refusal!("ERR {incomplete}"))?;
             }
-            if schema.has_later_options {
-                format.require(Feature::LiveSearch).map_err(|incomplete| refusal!("ERR {incomplete}"))?;
-            }
             catalog.insert(checked(define(name, words.0)?)?);
         }
         C::FtAlter => {

@@ -126,7 +126,9 @@ impl Item {
             Float(number) => reply.double_text(&shortest(*number)),
             List(items) => {
                 reply.array(items.len());
-                items.iter().for_each(|item| item.write(reply));
+                for item in items.iter() {
+                    item.write(reply);
+                }
             }
             Map(pairs) => {
                 reply.map(pairs.len());

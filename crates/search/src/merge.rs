@@ -128,7 +128,9 @@ impl Request<'_> {
                 budget.check()?;
                 let fused = by_key.entry(row.key.clone()).or_insert(Row { score: 0.0, ..row });
                 // Each ranking yields distances of its own.
-                fields.into_iter().for_each(|(name, value)| fused.set(&name, value));
+                for (name, value) in fields.into_iter() {
+                    fused.set(&name, value);
+                }
                 fused.score += match fusion {
                     Fusion::Ranks(constant) => 1.0 / (constant + 1.0 + rank as f64),
                     Fusion::Linear(weights) => weights[which] * own,
@@ -142,7 +144,9 @@ impl Request<'_> {
             loaded.chain(&aliases[2]).chain(inputs.into_iter().filter(|name| **name == SCORE)).collect();
         let mut merged = Merged { total: by_key.len(), rows: by_key.into_values().collect() };
         for row in &mut merged.rows {
-            names.iter().for_each(|name| row.set(name, Value::Number(row.score)));
+            for name in names.iter() {
+                row.set(name, Value::Number(row.score));
+            }
             budget.hold(row.bytes())?;
         }
         merged.sort_by_score();
@@ -163,7 +167,9 @@ impl Request<'_> {
             reply.unsigned(*total as u64);
             reply.simple("results");
             reply.array(rows.len());
-            rows.iter().for_each(|row| write_fields(row, reply));
+            for row in rows.iter() {
+                write_fields(row, reply);
+            }
             reply.simple("warnings");
             reply.array(0);
             reply.simple("execution_time");
@@ -236,7 +242,9 @@ fn write_results(
     reply.array(0);
     reply.simple("total_results");
     reply.unsigned(total as u64);
-    ["format", "STRING", "results"].into_iter().for_each(|word| reply.simple(word));
+    for word in ["format", "STRING", "results"].into_iter() {
+        reply.simple(word);
+    }
     reply.array(rows.len());
     for row in rows {
         reply.map(width + 1);

@@ -34,9 +34,7 @@ pub struct Schema {
     pub(crate) fields: Vec<Field>,
     /// It was to leave out the keys from before its creation. It has them, so `DD` must not delete its documents.
     pub(crate) skips_initial_scan: bool,
-    /// Release 0.6 cannot read the definition.
-    pub(crate) has_later_options: bool,
-    /// Release 0.7 cannot read the definition.
+    /// The definition has `TEMPORARY`, which has no effect.
     pub(crate) is_temporary: bool,
 }
 
@@ -178,7 +176,6 @@ impl Schema {
             options: Vec::new(),
             fields: Vec::new(),
             skips_initial_scan: false,
-            has_later_options: false,
             is_temporary: false,
         };
         let words = &mut Words(arguments);
@@ -217,7 +214,6 @@ impl Schema {
             }
             "LANGUAGE" => {
                 self.language = words.choice("LANGUAGE", LANGUAGES)?;
-                self.has_later_options |= self.language == Algorithm::Greek;
             }
             "SCORE" => self.score = words.within("SCORE", 0.0, 1.0)?,
             "STOPWORDS" => {
@@ -239,7 +235,6 @@ impl Schema {
     }
 
     fn parse_later_option(&mut self, word: &[u8], words: &mut Words<'_>) -> Result<(), ReplyError> {
-        self.has_later_options = true;
         match keyword(word).as_str() {
             name @ "SCORE_FIELD" => self.score_field = Some(words.text(name)?.to_vec()),
             "NOSTOPWORDS" => (self.stop_words, self.has_own_stop_words) = (Vec::new(), true),

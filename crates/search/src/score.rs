@@ -162,7 +162,9 @@ struct ScoredField {
 impl ScoredField {
     fn new(documents: Paged<Terms>, terms: &[ScoredTerm]) -> ScoredField {
         let mut filter = Box::new([false; FILTER_SLOTS]);
-        terms.iter().for_each(|scored| filter[scored.term as usize % FILTER_SLOTS] = true);
+        for scored in terms.iter() {
+            filter[scored.term as usize % FILTER_SLOTS] = true;
+        }
         ScoredField { documents, terms: terms.to_vec(), filter }
     }
 

@@ -25,13 +25,13 @@ pub enum Operation {
     Status = 6,
     /// Some keys of an index's documents, and then whether there are more.
     Keys = 7,
-    /// Only the [`IndexPoint`], without waiting for the index. Proxies of release 0.6 compare it with that of their query.
+    /// Only the [`IndexPoint`], without waiting for the index.
     Version = 8,
     /// The [`WordCounts`] of a query. The number of its operation follows its arguments.
     CountWords = 9,
 }
 
-/// The parts of a request that need [`Feature::LiveSearch`](meridian_topology::Feature::LiveSearch).
+/// How a shard runs a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueryOptions {
     /// How long the shard may work on it.
@@ -64,7 +64,7 @@ pub struct ShardRequest<'a> {
     pub permitted: &'a [&'a [u8]],
     pub args: &'a [&'a [u8]],
     pub word_counts: WordCounts<'a>,
-    pub options: Option<QueryOptions>,
+    pub options: QueryOptions,
 }
 
 impl<'a> ShardRequest<'a> {
@@ -72,9 +72,7 @@ impl<'a> ShardRequest<'a> {
     pub fn record(&self) -> Bytes {
         let first = [&[self.operation as u8], self.word_counts.0.as_flattened()].concat();
         let mut second = (self.permitted.len() as u32).to_le_bytes().to_vec();
-        if let Some(options) = self.options {
-            options.encode(&mut second);
-        }
+        self.options.encode(&mut second);
         let head: [&[u8]; 2] = [&first, &second];
         wire::record(EngineCommand::QueryIndex, &[&head, self.permitted, self.args].concat())
     }
@@ -101,7 +99,7 @@ impl<'a> ShardRequest<'a> {
             permitted,
             args,
             word_counts: WordCounts(sums.as_chunks().0),
-            options: if options.is_empty() { None } else { Some(QueryOptions::decode(options)?) },
+            options: QueryOptions::decode(options)?,
         })
     }
 
@@ -117,7 +115,7 @@ impl<'a> ShardRequest<'a> {
         let operation = [Operation::Search, Operation::Aggregate, Operation::Hybrid]
             .into_iter()
             .find(|one| *one as u8 == number);
-        let stage = self.options.map_or(Stage::Whole, |options| options.stage);
+        let stage = self.options.stage;
         operation
             .map(|operation| {
                 Ok(Request { word_counts: self.word_counts, ..Request::parse(operation, args)?.at(stage) })
@@ -145,11 +143,6 @@ impl IndexPoint {
         [id.number, id.expires_ms]
     }
 
-    /// Whether no document has changed or expired by a later point.
-    pub fn lasts_until(self, later: IndexPoint) -> bool {
-        self.version == later.version && later.now_ms < self.due_ms
-    }
-
     fn encode(self, out: &mut Vec<u8>) {
         let numbers = [self.version, self.now_ms, self.due_ms, self.lock[0], self.lock[1]];
         out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
@@ -165,7 +158,7 @@ impl IndexPoint {
 /// A shard's answer. It counts only if all shards name the same catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardReply {
-    /// The result, and the units of work and the bytes that merging may take. Only release 0.6 counts the work.
+    /// The result, and the units of work and the bytes that merging may take.
     Done(Value, (u64, usize)),
     NoIndex,
     Refused(ReplyError),

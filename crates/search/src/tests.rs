@@ -232,12 +232,9 @@ fn a_cluster_with_older_nodes_gets_no_definition_that_they_cannot_read() {
         edit::apply(catalog.clone(), ProxyCommand::FtCreate, &words(line), &[Vec::new()], format)
     };
     let mut catalog = Catalog::default();
-    for line in ["i LANGUAGE greek SCHEMA t TEXT", "i SKIPINITIALSCAN SCHEMA t TEXT"] {
-        assert!(
-            create(&catalog, line, Format::from(6)).is_err()
-                && create(&catalog, line, Format::NEWEST).is_ok()
-        );
-    }
+    let line = "i TEMPORARY 60 SCHEMA t TEXT";
+    assert!(create(&catalog, line, Format::PREVIOUS).is_err());
+    assert!(create(&catalog, line, Format::NEWEST).is_ok());
     for number in 0..256 {
         catalog = create(&catalog, &format!("i{number} SCHEMA t TAG"), Format::from(6)).unwrap();
     }

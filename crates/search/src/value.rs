@@ -150,7 +150,9 @@ impl Value {
         match self {
             Value::List(list) => {
                 reply.array(list.len());
-                list.iter().for_each(|value| value.write(reply));
+                for value in list.iter() {
+                    value.write(reply);
+                }
             }
             Value::Text(text) => reply.bulk(text),
             _ => reply.bulk_or_null(self.text().as_deref()),
@@ -167,7 +169,9 @@ impl Value {
             }
             Value::List(list) => {
                 out.extend((list.len() as u32).to_le_bytes());
-                list.iter().for_each(|value| value.encode(out));
+                for value in list.iter() {
+                    value.encode(out);
+                }
             }
             Value::Null => {}
         }

@@ -13,8 +13,9 @@ use std::{
 
 use meridian_cipher::MasterKeys;
 use meridian_rt::{Backoff, Retry, retry::Expired};
+use zeroize::Zeroizing;
 
-use crate::secret_file::{SecretFile, read_limited};
+use crate::secret_file::{read_limited, text_of};
 
 /// How long a key command may run.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,12 +87,10 @@ fn read_key_file(setting: &'static str, path: &Path) -> Result<MasterKeys, KeyEr
     read().map_err(|reason| KeyError::File { setting, path: path.to_owned(), reason })
 }
 
-/// Parses the content of a key file. A comment may have any encoding, so other bytes than text go to the parser as they are.
+/// Parses the content of a key file. Its lines keep their numbers, for the errors.
 fn parse_keys(bytes: &[u8]) -> Result<MasterKeys, meridian_cipher::Error> {
-    match SecretFile::decode(bytes) {
-        Ok(file) => MasterKeys::parse(file.trimmed().as_bytes()),
-        Err(_) => MasterKeys::parse(bytes),
-    }
+    let trimmed = Zeroizing::new(text_of(bytes).lines().map(str::trim).collect::<Vec<_>>().join("\n"));
+    MasterKeys::parse(trimmed.as_bytes())
 }
 
 /// Runs a command and parses its output. Its standard error is that of this process.

@@ -124,9 +124,11 @@ impl Proxy {
             let mut server = RespServer::new(listeners, server);
             let mut named = Vec::new();
             for NamedAddresses { listener: policy, addresses, tls } in with_names {
-                let listeners = listen(addresses, options.tls.as_ref().filter(|_| *tls)).await?;
+                let listeners = listen(addresses, if *tls { options.tls.as_ref() } else { None }).await?;
                 named.push(listeners.iter().map(SocketListener::address).collect());
-                listeners.into_iter().for_each(|listener| server.add_listener(listener, policy));
+                for listener in listeners.into_iter() {
+                    server.add_listener(listener, policy);
+                }
             }
             let drain = CancellationToken::new();
             let db = Arc::clone(server.default_database());

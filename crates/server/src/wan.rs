@@ -61,9 +61,10 @@ fn well_known(one: &str, other: &str) -> Option<Duration> {
         |name: &str| REGIONS.iter().position(|(region, aliases)| *region == name || aliases.contains(&name));
     let one = place(one)?;
     let other = place(other)?;
-    match one == other {
-        true => Some(Duration::ZERO),
-        false => Some(Duration::from_millis(MILLISECONDS[one.max(other)][one.min(other)])),
+    if one == other {
+        Some(Duration::ZERO)
+    } else {
+        Some(Duration::from_millis(MILLISECONDS[one.max(other)][one.min(other)]))
     }
 }
 

@@ -134,7 +134,9 @@ mod tests {
             ["ab", "cd"].map(|byte| MasterKeys::parse(byte.repeat(32).as_bytes()).unwrap());
         let mut file = Vec::new();
         let mut envelope = Envelope::begin(&masters, &mut file).unwrap();
-        ["first ", "", "second"].iter().for_each(|piece| envelope.add(piece.as_bytes(), &mut file).unwrap());
+        for piece in ["first ", "", "second"].iter() {
+            envelope.add(piece.as_bytes(), &mut file).unwrap();
+        }
         envelope.end(&mut file).unwrap();
         let open = |masters, file: &[u8]| {
             let mut text = Vec::new();

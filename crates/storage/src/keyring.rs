@@ -172,7 +172,7 @@ impl Keyring {
     /// The master keys for writing such files; `None` if new files are not encrypted.
     pub fn wrapping(&self) -> Option<Arc<MasterKeys>> {
         let state = self.0.state.lock();
-        state.masters.clone().filter(|_| !state.is_off)
+        if !state.is_off { state.masters.clone() } else { None }
     }
 
     /// The keys in use now.

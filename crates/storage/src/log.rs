@@ -423,10 +423,11 @@ impl GroupLog {
 
     fn queue_within(&self, memory: MutexGuard<'_, Memory>, op: Op, patience: Duration) {
         let is_append = matches!(op, Op::Append { .. });
-        let refused = match patience.is_zero() && is_append {
+        let refused = if patience.is_zero() && is_append {
             // Lets the replication tasks send the entries first, so that followers write them in parallel.
-            true => self.shared.queue.push_behind_tasks(op),
-            false => self.shared.queue.push_within(op, patience),
+            self.shared.queue.push_behind_tasks(op)
+        } else {
+            self.shared.queue.push_within(op, patience)
         };
         drop(memory);
         if let Err(op) = refused

@@ -29,9 +29,9 @@ impl RecordFile {
     /// The head of a record or a seal at `offset`.
     fn head(&self, offset: u64, length: u32, contents: &[u8]) -> [u8; HEAD_BYTES] {
         let mut hasher = crc32fast::Hasher::new();
-        [&self.salt[..], &offset.to_le_bytes(), &length.to_le_bytes(), contents]
-            .iter()
-            .for_each(|part| hasher.update(part));
+        for part in [&self.salt[..], &offset.to_le_bytes(), &length.to_le_bytes(), contents].iter() {
+            hasher.update(part);
+        }
         (u64::from(length) | u64::from(hasher.finalize()) << 32).to_le_bytes()
     }
 

@@ -195,7 +195,8 @@ impl Spool {
             let continues = (newest.timeline, file.last + 1) == (timeline, first)
                 && file.key == self.0.keys.current()
                 && file.bytes < FILE_BYTES.min(self.0.bytes_max / 4);
-            open = file.encoder.take().filter(|_| continues).map(|encoder| (encoder, file.bytes));
+            let encoder = file.encoder.take();
+            open = if continues { encoder.map(|encoder| (encoder, file.bytes)) } else { None };
             if open.is_some() {
                 id = *newest;
             } else if newest.timeline == timeline {
@@ -277,7 +278,9 @@ impl Spool {
     fn keep_limit(&self, files: &mut Files) -> io::Result<()> {
         while self.bytes() > self.limit() {
             let mut groups: BTreeMap<u32, (u64, FileId)> = BTreeMap::new();
-            files.iter().for_each(|(id, file)| groups.entry(id.group).or_insert((0, *id)).0 += file.bytes);
+            for (id, file) in files.iter() {
+                groups.entry(id.group).or_insert((0, *id)).0 += file.bytes;
+            }
             let Some((_, oldest)) = groups.into_values().max() else { break };
             self.0.dropped_bytes.fetch_add(files[&oldest].bytes, Relaxed);
             self.delete(files, oldest)?;

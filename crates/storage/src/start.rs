@@ -6,7 +6,7 @@
 use std::{io, path::Path, sync::Arc};
 
 use meridian_rt::disk::Disk;
-use meridian_topology::{Feature, Format};
+use meridian_topology::Format;
 
 use crate::{
     DataDir, Identity, Keyring, LOG_FOLDER, Log, LogOptions, OpenError, SNAPSHOTS_FOLDER, SPOOL_FOLDER,
@@ -139,8 +139,9 @@ impl Verified {
     pub fn open(self) -> Result<(DataDir, Storage), OpenError> {
         let Verified { inspection: Inspection { disk, directory, keys }, log, options } = self;
         let mut directory = directory.open(Arc::clone(&disk))?;
+        // No older format is written, so the releases that know only those must refuse the directory.
+        directory.raise_format(Format::PREVIOUS)?;
         if keys.has_master() {
-            directory.raise_format(Feature::Encryption.format())?;
             let unwritten = |error: io::Error| {
                 io::Error::new(error.kind(), format!("the data keys cannot be written: {error}"))
             };

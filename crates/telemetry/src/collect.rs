@@ -131,7 +131,9 @@ pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
     for (database, code) in db.process().unseen_errors(&databases) {
         samples.add(Metric::Errors, &[&database, &code], 0);
     }
-    databases.iter().for_each(|database| others.add(database, false));
+    for database in databases.iter() {
+        others.add(database, false);
+    }
     latencies(samples, others);
 }
 
@@ -201,7 +203,9 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
         }
         budgets(samples, &map, &member);
         backups(samples, &BackupStatus::new(&map, Some(review), wall_ms()));
-        MigrationSummary::all(&map, wall_ms()).iter().for_each(|summary| live_migration(samples, summary));
+        for summary in MigrationSummary::all(&map, wall_ms()).iter() {
+            live_migration(samples, summary);
+        }
     }
     samples.add(Metric::ReplicationBacklog, &[&node], member.shards.backlogs().bytes());
     if map.backups.archive_generation != 0 {
@@ -280,7 +284,9 @@ fn backups(samples: &mut Samples, status: &BackupStatus) {
             (Metric::BackupTest, database.test_ms),
             (Metric::ArchiveLag, database.lag_ms),
         ] {
-            millis.into_iter().for_each(|millis| samples.add(metric, &[&database.name], millis as f64 / 1e3));
+            for millis in millis.into_iter() {
+                samples.add(metric, &[&database.name], millis as f64 / 1e3);
+            }
         }
         for problem in &database.problems {
             samples.add(Metric::BackupProblem, &[&database.name, &problem.into_str()], true);
@@ -351,7 +357,9 @@ fn replica(samples: &mut Samples, status: &StatusResponse, replica: &ReplicaStat
             replica.held_locks.first().map_or(0.0, |held| held.age_ms as f64 / 1e3),
         );
     }
-    if let Some(checked) = replica.consistency.as_ref().filter(|_| replica.serves == Some(true)) {
+    if let Some(checked) = replica.consistency.as_ref()
+        && replica.serves == Some(true)
+    {
         samples.add(Metric::Diverged, &[&shard], checked.diverged.len() as u64);
         samples.add(Metric::Mismatches, &[&shard], checked.mismatches);
         samples.add(Metric::ComparedIndex, &[&shard], checked.compared_index);

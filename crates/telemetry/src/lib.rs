@@ -173,5 +173,5 @@ fn check_node_readiness(node: &NodeObserver, level: ReadinessLevel) -> Result<()
         };
         first_fault.get_or_insert_with(|| format!("the replica of shard {shard} {reason}"));
     }
-    first_fault.filter(|_| level == ReadinessLevel::Strict || !serves_any).map_or(Ok(()), Err)
+    if level == ReadinessLevel::Strict || !serves_any { first_fault.map_or(Ok(()), Err) } else { Ok(()) }
 }

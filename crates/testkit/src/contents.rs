@@ -146,7 +146,9 @@ fn content(client: &mut Client, kind: &str, key: &str) -> Result<String> {
         if matches!(kind, "hash" | "set") {
             parts.sort_unstable();
         }
-        parts.iter().for_each(|part| hash.update(part));
+        for part in parts.iter() {
+            hash.update(part);
+        }
     }
     Ok(hash.finalize().iter().take(8).map(|byte| format!("{byte:02x}")).collect())
 }

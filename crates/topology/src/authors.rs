@@ -1,4 +1,4 @@
-//! Defines the credentials on whose behalf the map is changed, and the tokens and jobs that end with them. Since format 6.
+//! Defines the credentials on whose behalf the map is changed, and the tokens and jobs that end with them.
 //!
 //! The process that admits a request may have an old map, and the request may be slow. So a change names its *authors*, and
 //! the meta group checks them in the same log entry that makes the change.

@@ -1,4 +1,4 @@
-//! Defines the setting and the state of a database that the cluster splits and merges by itself. Since format 6.
+//! Defines the setting and the state of a database that the cluster splits and merges by itself.
 
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -77,11 +77,11 @@ impl Limits {
 pub struct DatabaseScaling {
     /// The split or merge in progress.
     pub target: Option<SlotTarget>,
-    /// Up to format 6, the last split, until it is kept or undone.
+    /// Only in replayed entries: the last split, until it is kept or undone.
     pub probation: Option<Probation>,
     /// When the last split began, in Unix milliseconds; 0: never.
     pub split_ms: u64,
-    /// Up to format 6, the number of splits in a row that were undone.
+    /// Only in replayed entries: the number of splits in a row that were undone.
     pub undone: u32,
     /// Each shard's share of the total memory limit, of [`WHOLE_QUOTA`](crate::WHOLE_QUOTA). Empty: the shares follow the slots.
     /// From the start of a split until its shards are measured, both have the share of the old one.

@@ -1,4 +1,4 @@
-//! Defines the backup schedule, and the state of its jobs in the cluster map. Since format 5.
+//! Defines the backup schedule, and the state of its jobs in the cluster map.
 //!
 //! At most one job runs. It has a number, and the outcome of any other job is ignored. All times are Unix milliseconds.
 
@@ -127,12 +127,12 @@ pub struct BackupSchedule {
     pub keep: Retention,
     /// Set if backups are encrypted: the id of the master key that a node must have to make them.
     pub key: Option<String>,
-    /// An option has turned encryption off. Any other schedule gets a key once the nodes have one. Since format 8.
+    /// An option has turned encryption off. Any other schedule gets a key once the nodes have one.
     pub declines_key: bool,
     /// Set if changes are archived: how far back a database can be restored to any time.
     pub archive_ms: Option<u64>,
-    /// The random id in the name of the object that identifies the destination. Since format 6; a schedule of an earlier
-    /// version gets one with its first [`DestinationCheck`].
+    /// The random id in the name of the object that identifies the destination. A schedule without one gets it with its
+    /// first [`DestinationCheck`].
     pub marker: Option<u64>,
 }
 
@@ -251,7 +251,7 @@ impl BackupOutcome {
     }
 }
 
-/// Whether the destination has its marker. Since format 6.
+/// Whether the destination has its marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DestinationCheck {
     /// The destination that was checked.
@@ -262,7 +262,7 @@ pub struct DestinationCheck {
     pub error: Option<String>,
 }
 
-/// The contents of the destination between two jobs, where they differ from the records. Since format 6.
+/// The contents of the destination between two jobs, where they differ from the records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DestinationSurvey {
     /// The number of the job that it has followed.
@@ -273,8 +273,8 @@ pub struct DestinationSurvey {
     pub lost: BTreeMap<DatabaseId, String>,
 }
 
-/// The empty state in which a database was created. Its archive starts from there, until it has a backup. Since format 7.
-/// Archives store it as JSON, under the names of its fields.
+/// The empty state in which a database was created. Its archive starts from there, until it has a backup. Archives store
+/// it as JSON, under the names of its fields.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Creation {
     /// In cluster time.
@@ -313,7 +313,7 @@ pub struct BackupRecord {
     pub is_archived: bool,
     /// Its range in the archive, as of the last job that has made a backup, or of a survey since.
     pub restorable: Option<RestorableRange>,
-    /// When one of its shards has last reported lost writes, which leave a gap in its archive. Since format 6.
+    /// When one of its shards has last reported lost writes, which leave a gap in its archive.
     pub loss_ms: Option<u64>,
     /// Set if it was created while the cluster had an archive, until its first good backup.
     pub creation: Option<Creation>,
@@ -361,7 +361,7 @@ pub struct Backups {
     pub whole_job: u64,
     /// Why the last check has not found the destination's marker.
     pub destination_error: Option<String>,
-    /// The earlier destinations that still get the archive. Since format 8.
+    /// The earlier destinations that still get the archive.
     pub former: Vec<FormerDestination>,
 }
 
@@ -370,7 +370,7 @@ pub struct Backups {
 pub enum BackupChange {
     /// Replaces or removes the schedule. A running job is abandoned, and a new one is due at once.
     Schedule(Option<BackupSchedule>),
-    /// Like `Schedule`, but the archive also goes on in the previous destination. Since format 8, like `Release`.
+    /// Like `Schedule`, but the archive also goes on in the previous destination. Like `Release`.
     HandOver(BackupSchedule),
     /// Ends the archive in the [former destination](FormerDestination) of this name, if there is one.
     Release(String),
@@ -380,7 +380,7 @@ pub enum BackupChange {
     End(BackupOutcome),
     /// Notes that a shard's archive has a gap, and asks for a job. Ignored without an archive.
     Gap,
-    /// Like `Gap`, after a divergence of replicas, but asks for a job also without an archive. Since format 6.
+    /// Like `Gap`, after a divergence of replicas, but asks for a job also without an archive.
     Repair,
     /// Records a check. Ignored for any other destination than the schedule's.
     Check(DestinationCheck),
@@ -559,7 +559,7 @@ impl Backups {
                 outcome.databases.contains_key(id) || !outcome.is_extra && record.creation.is_none()
             };
             for (id, record) in self.databases.clone().iter().filter(is_covered) {
-                let restorable = outcome.ranges.get(id).copied().filter(|_| record.is_archived);
+                let restorable = if record.is_archived { outcome.ranges.get(id).copied() } else { None };
                 if restorable != record.restorable {
                     self.databases.insert(*id, BackupRecord { restorable, ..record.clone() });
                 }
@@ -580,7 +580,8 @@ impl Backups {
                 BackupResult::TestFailed(error) => record.test_error = Some(bounded(&error)),
             }
         }
-        self.error = outcome.error.as_deref().map(bounded).or(self.error.take().filter(|_| outcome.is_extra));
+        let earlier = if outcome.is_extra { self.error.take() } else { None };
+        self.error = outcome.error.as_deref().map(bounded).or(earlier);
         if !outcome.is_extra {
             self.next_ms = self.schedule.as_ref().map_or(0, |schedule| schedule.next_after(job.begun_ms));
         }
@@ -605,9 +606,10 @@ impl ClusterMap {
             self.backups.archive_generation = self.epoch.0;
         }
         let changed =
-            match before.backups.schedule == self.backups.schedule && !self.backups.databases.is_empty() {
-                true => self.databases.changed_since(&before.databases),
-                false => self.databases.keys().chain(self.backups.databases.keys()).copied().collect(),
+            if before.backups.schedule == self.backups.schedule && !self.backups.databases.is_empty() {
+                self.databases.changed_since(&before.databases)
+            } else {
+                self.databases.keys().chain(self.backups.databases.keys()).copied().collect()
             };
         for id in changed {
             let existing = self.databases.get(&id).filter(|database| !database.dropped);
@@ -620,7 +622,9 @@ impl ClusterMap {
                 record.cloned().unwrap_or(BackupRecord { since_ms: time_ms, ..BackupRecord::default() });
             let starts_empty =
                 has_archive && self.format.has(Feature::CreationBases) && !before.databases.contains_key(&id);
-            if let Some(database) = existing.filter(|_| starts_empty) {
+            if let Some(database) = existing
+                && starts_empty
+            {
                 record.creation = Some(Creation::of(database, time_ms));
                 record.restorable = Some(RestorableRange {
                     from_ms: time_ms,
@@ -630,7 +634,7 @@ impl ClusterMap {
             } else {
                 self.backups.needs_base |= is_archived == Some(true);
             }
-            let restorable = record.restorable.filter(|_| is_archived == Some(true));
+            let restorable = if is_archived == Some(true) { record.restorable } else { None };
             self.backups
                 .databases
                 .set(id, is_archived.map(|is_archived| BackupRecord { is_archived, restorable, ..record }));

@@ -6,8 +6,7 @@ use strum::VariantArray as _;
 
 use crate::{Feature, Format, units::variant_named};
 
-/// The behaviour of commands, transactions and scripts over several shards. Its number is stored. Before format 6, every
-/// database has the default and behaves as with [`CrossShard::Refuse`].
+/// The behaviour of commands, transactions and scripts over several shards. Its number is stored.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display, strum::VariantArray,
 )]

@@ -14,7 +14,7 @@ pub struct Database {
     /// Its name; `default` for [`DatabaseId::DEFAULT`].
     pub name: String,
     /// A random number that identifies it in backups: its id may be used again after a recovery or a rollback of the
-    /// disks. 0 for `default`, and if it was created before format 6.
+    /// disks. 0 for `default`, and for a database without one.
     pub uid: u64,
     /// Which shard owns which slot.
     pub slots: SlotMap,
@@ -26,14 +26,14 @@ pub struct Database {
     pub reads: ReadLevel,
     /// The database is inaccessible, and its shards are freeing its data. Then it is removed from the map.
     pub dropped: bool,
-    /// The users that it had when it was dropped, for the archive. Since format 8.
+    /// The users that it had when it was dropped, for the archive.
     pub last_users: Option<UserTable>,
     /// The slot version. Starts at 1 and grows by one whenever a move ends.
     pub version: u64,
     /// For each shard, the slot version at which it last gained or lost slots. A missing entry means the current
     /// version.
     pub changed: BTreeMap<ShardId, u64>,
-    /// Set while the replicas keep the database's changes for feeds. Since format 5.
+    /// Set while the replicas keep the database's changes for feeds.
     pub recording: Option<crate::Recording>,
     /// The slot move in progress, if any.
     pub moving: Option<SlotMove>,
@@ -44,23 +44,23 @@ pub struct Database {
     pub placement: Placement,
     /// The number of exclusive shards that its slots are spread over; 0: it shares a shard with other databases.
     pub spread: u32,
-    /// Grows with every change of limits, read level, placement or spread. Since format 5, like the next two fields.
+    /// Grows with every change of limits, read level, placement or spread. Like the next two fields.
     pub revision: u64,
     /// Why the last slot move was rejected, while it is being retried.
     pub refusal: Option<String>,
     /// Shards that the meta group has ordered to serve their slots, each with the slot version, because another shard
     /// was abandoned.
     pub reopened: BTreeMap<ShardId, u64>,
-    /// The mode that its shards should enforce. Since format 5.
+    /// The mode that its shards should enforce.
     pub fence: Fence,
-    /// A restore has created it, and it has not been open yet. Its memory limits are not enforced until then, because a backup
-    /// may exceed the limits that were saved with it. Since format 6.
+    /// A restore has created it, and it has not been open yet. Its memory limits are not enforced until then, because a
+    /// backup may exceed the limits that were saved with it.
     pub never_opened: bool,
-    /// The restore that has set its fence. Since format 7.
+    /// The restore that has set its fence.
     pub restore: Option<crate::RestoreMark>,
-    /// Its migration from a Redis, from the start until it is finished. Since format 5.
+    /// Its migration from a Redis, from the start until it is finished.
     pub live: Option<Box<LiveMigration>>,
-    /// The state of its automatic spread. Since format 6.
+    /// The state of its automatic spread.
     pub scaling: DatabaseScaling,
 }
 
@@ -118,7 +118,7 @@ impl Database {
 pub struct Limits {
     /// Bytes of data on each shard, counted for one replica. Reports use [`Database::memory_limit`].
     pub memory_bytes: u64,
-    /// Bytes of data on all shards together. Since format 6.
+    /// Bytes of data on all shards together.
     pub total_memory_bytes: u64,
     /// The eviction policy at the memory limit, a value of `maxmemory-policy`. Empty: no eviction, and writes are
     /// rejected.
@@ -133,26 +133,27 @@ pub struct Limits {
     pub request_bytes: u64,
     /// Commands per UTC day.
     pub commands_per_day: u64,
-    /// The addresses that clients may connect from. Since format 5.
+    /// The addresses that clients may connect from.
     pub allowed: AllowList,
-    /// The recovery point objective: the archive's lag, or without one the age of the last good backup. Since format 5, like the next field.
+    /// The recovery point objective: the archive's lag, or without one the age of the last good backup. Like the next
+    /// field.
     pub rpo_seconds: u64,
     /// The recovery time objective: the time that the restore test may take.
     pub rto_seconds: u64,
-    /// The database's changes are left out of the archive. Since format 5.
+    /// The database's changes are left out of the archive.
     pub is_unarchived: bool,
-    /// The label by which lists and usage are grouped; empty for none. Since format 5, like the following fields.
+    /// The label by which lists and usage are grouped; empty for none. Like the following fields.
     pub project: String,
     /// The cost per calendar month from which the database raises an alert.
     pub budget: Money,
     /// The rate limit once the budget is spent, in commands per second.
     pub budget_throttle: u64,
-    /// The treatment of commands over several shards. Since format 6.
+    /// The treatment of commands over several shards.
     pub cross_shard: CrossShard,
-    /// If set, the cluster changes [`Database::spread`] within these bounds. Since format 6.
+    /// If set, the cluster changes [`Database::spread`] within these bounds.
     pub auto_spread: Option<AutoSpread>,
-    /// Units of work for one command, script or transaction, in place of `command-max-work` and
-    /// `script-max-instructions`. With 0, those settings apply. Since format 7.
+    /// Units of work for one command, script or transaction, in place of `command-max-work` and `script-max-instructions`.
+    /// With 0, those settings apply.
     pub max_work: u64,
 }
 
@@ -221,9 +222,8 @@ pub enum ChangeDatabaseError {
 impl ClusterMap {
     /// Checks that a database with this name and these users can be created.
     ///
-    /// # Errors
-    /// Fails if the name is invalid or taken, or another database has a user with one of these names. From format 6 on,
-    /// also at the cluster's limits.
+    /// # Errors Fails if the name is invalid or taken, or another database has a user with one of these names. Also at the
+    /// cluster's limits.
     pub fn check_new_database<'n>(
         &self,
         name: &str,
@@ -246,7 +246,7 @@ impl ClusterMap {
     /// Checks that `count` further databases can be created.
     ///
     /// # Errors
-    /// From format 6 on, fails if they would exceed [`DATABASES_MAX`].
+    /// Fails if they would exceed [`DATABASES_MAX`].
     pub fn check_room_for_databases(&self, count: usize) -> Result<(), ChangeDatabaseError> {
         let is_limited = count > 0 && self.format.has(crate::Feature::Scaling);
         // `default` does not count.

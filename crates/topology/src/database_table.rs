@@ -7,7 +7,7 @@ use std::{
 
 use crate::{ClusterMap, CopyOnWrite, Database, DatabaseId, DatabaseMode, IdMap, Placement, ShardId};
 
-/// The most databases of a cluster, besides `default`. Since format 6; a cluster that has more keeps them.
+/// The most databases of a cluster, besides `default`. A cluster that has more keeps them.
 pub const DATABASES_MAX: usize = 100_000;
 
 /// The most databases that have metric series of their own.

@@ -1,4 +1,4 @@
-//! Defines when a database's writes are acknowledged, and what the cluster map knows of their loss. Since format 6.
+//! Defines when a database's writes are acknowledged, and what the cluster map knows of their loss.
 
 use std::{str::FromStr, time::Duration};
 

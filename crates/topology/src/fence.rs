@@ -37,7 +37,7 @@ pub struct ServerVersion {
     pub version: [u8; 2],
     /// Whether it has the JSON commands.
     pub has_json: bool,
-    /// Whether it has the Bloom filters of RedisBloom. Never set before format 6.
+    /// Whether it has the Bloom filters of RedisBloom.
     pub has_bloom: bool,
 }
 
@@ -58,8 +58,8 @@ pub struct Fence {
     pub token: u64,
     /// In an open database: writes that this server lacks are refused, because it must be able to take over.
     pub restriction: Option<ServerVersion>,
-    /// While a restore into an open database is unfinished: the token with which it began. Otherwise 0. The shards remember
-    /// the keys that it has written until this changes. Since format 8.
+    /// While a restore into an open database is unfinished: the token with which it began. Otherwise 0. The shards
+    /// remember the keys that it has written until this changes.
     pub run: u64,
 }
 

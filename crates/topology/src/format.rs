@@ -25,7 +25,7 @@ impl Format {
     /// The newest format that this build reads and writes. New clusters start with it.
     pub const NEWEST: Format = Format(8);
     /// The format of the previous release. Older processes cannot share a cluster with this build, although it opens their
-    /// data.
+    /// data. It is the oldest format that this build writes.
     pub const PREVIOUS: Format = Format(7);
 
     /// The format with this number, or `None` if this build cannot read it. No format has the number 0.
@@ -51,7 +51,15 @@ impl Format {
     /// # Errors
     /// If it does not.
     pub const fn require(self, feature: Feature) -> Result<(), UpgradeIncomplete> {
-        if self.has(feature) { Ok(()) } else { Err(UpgradeIncomplete) }
+        self.require_format(feature.format())
+    }
+
+    /// Checks that a cluster of this format can store what needs `other`.
+    ///
+    /// # Errors
+    /// If it cannot.
+    pub const fn require_format(self, other: Format) -> Result<(), UpgradeIncomplete> {
+        if self.includes(other) { Ok(()) } else { Err(UpgradeIncomplete) }
     }
 
     /// Whether a node that reads this format can read `other` too. For a format that is known only at run time, such
@@ -102,13 +110,13 @@ impl From<u32> for Format {
     }
 }
 
-/// The format that a process writes now. Clones share it.
+/// The format that a process writes now: at least [`Format::PREVIOUS`]. Clones share it.
 #[derive(Clone, Debug)]
 pub struct WrittenFormat(Arc<AtomicU32>);
 
 impl Default for WrittenFormat {
     fn default() -> WrittenFormat {
-        WrittenFormat(Arc::new(AtomicU32::new(Format::FIRST.0)))
+        WrittenFormat(Arc::new(AtomicU32::new(Format::PREVIOUS.0)))
     }
 }
 
@@ -152,9 +160,9 @@ mod tests {
     #[test]
     fn the_written_format_never_falls() {
         let written = WrittenFormat::default();
-        assert_eq!(written.get(), Format::FIRST);
-        written.clone().raise(Format(2));
+        assert_eq!(written.get(), Format::PREVIOUS);
+        written.clone().raise(Format::NEWEST);
         written.raise(Format::FIRST);
-        assert_eq!(written.get(), Format(2));
+        assert_eq!(written.get(), Format::NEWEST);
     }
 }

@@ -1,4 +1,4 @@
-//! Defines the backups and restores that the cluster runs on request, and their state in the cluster map. Since format 6.
+//! Defines the backups and restores that the cluster runs on request, and their state in the cluster map.
 //!
 //! A job runs in numbered *attempts*, each on one node. A node that has lost its attempt may not know it. Its changes of the
 //! map name the attempt and are refused ([`ClusterMap::check_attempt`]), and its writes carry a fencing token that the next
@@ -251,7 +251,9 @@ impl JobReport {
 
     fn bounded(mut self) -> Result<JobReport, JobError> {
         self.finish.iter().try_for_each(|finish| finish.check())?;
-        std::mem::take(&mut self.notes).iter().for_each(|note| self.note(note));
+        for note in std::mem::take(&mut self.notes).iter() {
+            self.note(note);
+        }
         self.backup = self.backup.map(|name| cut(&name, NOTE_CHARS_MAX));
         self.progress.database = cut(&self.progress.database, NOTE_CHARS_MAX);
         Ok(self)
@@ -297,7 +299,10 @@ impl ClusterMap {
     /// finish it could destroy newer writes.
     pub fn awaits_finish(&self, job: &Job) -> bool {
         let has_stopped = job.has_claimed && job.end.is_some_and(|(outcome, _)| outcome != JobOutcome::Done);
-        let Some(JobTarget { database, fence }) = job.target.filter(|_| has_stopped) else { return false };
+        if !has_stopped {
+            return false;
+        }
+        let Some(JobTarget { database, fence }) = job.target else { return false };
         let takes_over = |other: &Job| {
             other.requested_ms > job.requested_ms
                 && other.has_claimed

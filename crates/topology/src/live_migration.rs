@@ -123,7 +123,7 @@ pub struct LiveProgress {
     pub lag_bytes: u64,
     /// The age of the oldest of these writes.
     pub lag_ms: u64,
-    /// The keys at the source that the way back has marked as stale; `None` if they are not counted. Since format 6.
+    /// The keys at the source that the way back has marked as stale; `None` if they are not counted.
     pub stale_keys: Option<u64>,
     /// Why the migration does not advance, if it does not. Viewers can read it, so it should name no key. Cut to 512
     /// bytes.
@@ -193,12 +193,13 @@ impl LiveMigration {
     /// the shards had to learn of.
     pub fn fence_after(&self, before: Option<&LiveMigration>, fence: Fence) -> Fence {
         let mode = self.step.mode();
-        let restriction = self.restriction.filter(|_| mode == DatabaseMode::Open);
+        let restriction = if mode == DatabaseMode::Open { self.restriction } else { None };
         let is_taken_over =
             mode == DatabaseMode::Following && before.is_none_or(|before| before.runner != self.runner);
-        match is_taken_over || (mode, restriction) != (fence.mode, fence.restriction) {
-            true => Fence { restriction, ..Fence::new(mode, self.revision) },
-            false => fence,
+        if is_taken_over || (mode, restriction) != (fence.mode, fence.restriction) {
+            Fence { restriction, ..Fence::new(mode, self.revision) }
+        } else {
+            fence
         }
     }
 
@@ -226,9 +227,10 @@ impl LiveMigration {
         {
             return Err(LiveMigrationError::Invalid("the record of the migration is too large"));
         }
-        match self.streams.iter().all(|stream| stream.slots.is_empty() || are_valid_ranges(&stream.slots)) {
-            true => Ok(()),
-            false => Err(LiveMigrationError::Invalid("the slots of a server of the source are invalid")),
+        if self.streams.iter().all(|stream| stream.slots.is_empty() || are_valid_ranges(&stream.slots)) {
+            Ok(())
+        } else {
+            Err(LiveMigrationError::Invalid("the slots of a server of the source are invalid"))
         }
     }
 }
@@ -331,7 +333,7 @@ impl ClusterMap {
             (LiveChange::Report(mut progress), Some(live)) => {
                 progress.reported_ms = now_ms;
                 progress.stale_keys =
-                    progress.stale_keys.filter(|_| self.format.has(Feature::StaleKeyCounts));
+                    if self.format.has(Feature::StaleKeyCounts) { progress.stale_keys } else { None };
                 if let Some(error) = &mut progress.error {
                     error.truncate(error.floor_char_boundary(TEXT_BYTES_MAX));
                 }

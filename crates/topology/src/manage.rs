@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AdministratorChange, BackupChange, Database, DatabaseId, Feature, Fence, Limits, LiveChange, Measured,
-    MuteChange, Placement, ReadLevel, Region, RegionEndpoints, UserChange,
+    AdministratorChange, BackupChange, Database, DatabaseId, Feature, Fence, Format, Limits, LiveChange,
+    Measured, MuteChange, Placement, ReadLevel, Region, RegionEndpoints, UserChange,
 };
 
 /// A change that the meta group applies or rejects atomically.
@@ -24,7 +24,7 @@ pub enum DatabaseChange {
         spread: u32,
         /// The default read level.
         reads: ReadLevel,
-        /// The database begins closed, for a restore. Ignored before format 6.
+        /// The database begins closed, for a restore.
         closed: bool,
         /// Its total memory limit [is divided by size](Database::divides_quota_by_size) without an automatic spread.
         quota_by_size: bool,
@@ -106,7 +106,7 @@ pub enum DatabaseChange {
         /// The changes, which are applied atomically.
         changes: Vec<UserChange>,
     },
-    /// Creates users that are removed when an [author](crate::Author) of this change is revoked. Since format 6.
+    /// Creates users that are removed when an [author](crate::Author) of this change is revoked.
     DependentUsers {
         /// The database that the users belong to.
         database: DatabaseId,
@@ -148,59 +148,19 @@ impl DatabaseChange {
     /// succeeds.
     pub const ATTEMPTS: usize = 32;
 
-    /// A feature of the first format in which every node stores all of this change. An older node would reject the change, or
-    /// silently drop a part of it.
-    pub fn needs(&self) -> Feature {
+    /// The first format in which every node stores all of this change. An older node would reject the change, or silently
+    /// drop a part of it.
+    pub fn format(&self) -> Format {
         match self {
-            DatabaseChange::Create { restore: Some(_), .. }
-            | DatabaseChange::SetFence { restore: Some(_), .. } => Feature::RestoreMarks,
-            DatabaseChange::Create { limits, .. }
-            | DatabaseChange::SetLimits { limits, .. }
-            | DatabaseChange::Alter { limits: Some(limits), .. }
-                if limits.max_work > 0 =>
-            {
-                Feature::WorkQuota
-            }
-            DatabaseChange::Create { .. }
-            | DatabaseChange::SetLimits { .. }
-            | DatabaseChange::Alter { .. }
-            | DatabaseChange::SetPlacement { .. } => Feature::Durability,
-            DatabaseChange::DependentUsers { .. } => Feature::Authors,
-            // A revocation must not wait for an upgrade.
-            DatabaseChange::Users { changes, .. }
-                if changes
-                    .iter()
-                    .all(|user| user.token.label.is_empty() && user.token.expires_ms.is_none()) =>
-            {
-                Feature::Databases
-            }
-            DatabaseChange::Users { changes, .. }
-                if changes.iter().any(|user| user.revision != 0 && user.token.expires_ms.is_some()) =>
-            {
-                Feature::EarlierExpiry
-            }
-            DatabaseChange::Setting { .. } => Feature::ClusterSettings,
-            DatabaseChange::Job(_) => Feature::Jobs,
-            DatabaseChange::EndRestore(_) => Feature::RestoreMarks,
-            DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_) => Feature::Journal,
-            DatabaseChange::Scaling(_) => Feature::Scaling,
-            DatabaseChange::Backups(BackupChange::End(_) | BackupChange::Gap) => Feature::Archive,
             DatabaseChange::Backups(BackupChange::HandOver(_) | BackupChange::Release(_)) => {
-                Feature::ArchiveHandovers
+                Feature::ArchiveHandovers.format()
             }
             DatabaseChange::Backups(BackupChange::Schedule(Some(schedule))) if schedule.declines_key => {
-                Feature::DeclinedEncryption
+                Feature::DeclinedEncryption.format()
             }
-            DatabaseChange::Backups(_) => Feature::DestinationMarkers,
-            DatabaseChange::AcceptLoss { .. }
-            | DatabaseChange::SetFence { .. }
-            | DatabaseChange::Live { .. }
-            | DatabaseChange::Drop { .. }
-            | DatabaseChange::Record { .. }
-            | DatabaseChange::Users { .. }
-            | DatabaseChange::Administrators(_)
-            | DatabaseChange::Prices(_)
-            | DatabaseChange::Endpoints { .. } => Feature::RequestIds,
+            // A move with a lost shard holds an older format back until the loss is accepted.
+            DatabaseChange::AcceptLoss { .. } => Feature::LossRecovery.format(),
+            _ => Format::PREVIOUS,
         }
     }
 }

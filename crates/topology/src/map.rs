@@ -7,7 +7,7 @@ use crate::{
     Region, RegionEndpoints, ShardId, Slot, Zone,
 };
 
-/// The most active nodes of a cluster. Since format 6; a cluster that has more keeps them.
+/// The most active nodes of a cluster. A cluster that has more keeps them.
 pub const NODES_MAX: usize = 50;
 
 /// Everything a proxy or node knows of the cluster, at one [`Epoch`].
@@ -35,32 +35,31 @@ pub struct ClusterMap {
     /// password. False in clusters created by a version without protected mode, so that an upgrade locks no client
     /// out.
     pub protected: bool,
-    /// Tokens of administrators, and revoked certificates. Since format 5.
+    /// Tokens of administrators, and revoked certificates.
     pub administrators: CopyOnWrite<Administrators>,
-    /// The number of nodes that `join` named at `init`, until the first shards are bootstrapped; 0 afterwards. Since
-    /// format 5.
+    /// The number of nodes that `join` named at `init`, until the first shards are bootstrapped; 0 afterwards.
     pub expected_nodes: u32,
-    /// The addresses at which applications reach each region. Since format 5.
+    /// The addresses at which applications reach each region.
     pub endpoints: BTreeMap<Region, RegionEndpoints>,
-    /// The backup schedule and the state of its jobs. Since format 5.
+    /// The backup schedule and the state of its jobs.
     pub backups: CopyOnWrite<Backups>,
-    /// The requested backups and restores that run, and the last ones that have ended. Since format 6.
+    /// The requested backups and restores that run, and the last ones that have ended.
     pub jobs: CopyOnWrite<Vec<crate::Job>>,
-    /// The price list, if the operator has supplied one. Since format 5.
+    /// The price list, if the operator has supplied one.
     pub prices: Option<crate::Prices>,
-    /// The earlier price lists, each under the month in which it was replaced; `None` where there was none. Since format 8.
+    /// The earlier price lists, each under the month in which it was replaced; `None` where there was none.
     pub past_prices: BTreeMap<crate::Month, Option<crate::Prices>>,
-    /// The tokens and jobs that end when one of their authors is revoked. Since format 6.
+    /// The tokens and jobs that end when one of their authors is revoked.
     pub dependents: BTreeMap<crate::Dependent, Vec<crate::Author>>,
-    /// The name that an administrator has given the cluster; empty for none. Since format 6, like `mutes`.
+    /// The name that an administrator has given the cluster; empty for none. Like `mutes`.
     pub name: String,
     /// The muted checks. Some may have ended: see [`ClusterMap::mutes_at`].
     pub mutes: Vec<crate::Mute>,
-    /// How the cluster balances itself. Since format 6.
+    /// How the cluster balances itself.
     pub scaling: CopyOnWrite<crate::Scaling>,
-    /// The settings that override those of the processes. Since format 7.
+    /// The settings that override those of the processes.
     pub settings: CopyOnWrite<crate::ClusterSettings>,
-    /// The users that no restore may bring back. Since format 8.
+    /// The users that no restore may bring back.
     pub revocations: CopyOnWrite<crate::Revocations>,
 }
 
@@ -149,9 +148,9 @@ pub struct NodeInfo {
     pub format: Format,
     /// The node's administrative state.
     pub state: NodeState,
-    /// `host:port` of its named listeners as clients reach them, by name. Since format 4.
+    /// `host:port` of its named listeners as clients reach them, by name.
     pub listeners: BTreeMap<String, String>,
-    /// A short fingerprint of the cluster secret that the node sends and is ready to require; 0 for none. Since format 5.
+    /// A short fingerprint of the cluster secret that the node sends and is ready to require; 0 for none.
     ///
     pub secret: u32,
 }
@@ -193,8 +192,8 @@ pub struct ShardInfo {
     pub leader_hint: Option<NodeId>,
     /// The term in which `leader_hint` leads.
     pub leader_term: u64,
-    /// For a shard without a home: the leader from which a failover or a restart has taken it to another region. It returns to
-    /// that node's region. Since format 7.
+    /// For a shard without a home: the leader from which a failover or a restart has taken it to another region. It
+    /// returns to that node's region.
     pub former_leader: Option<NodeId>,
     /// The epoch in which the shard was last assigned a new replica.
     pub placed_at: Epoch,
@@ -202,11 +201,11 @@ pub struct ShardInfo {
     pub placement: Placement,
     /// The shard is reserved for one database.
     pub exclusive: bool,
-    /// All replicas are lost. The shard's slots are unavailable until an administrator accepts the loss. Since format 5.
+    /// All replicas are lost. The shard's slots are unavailable until an administrator accepts the loss.
     pub abandoned: bool,
-    /// Its weight, and the decisions about it. Since format 6.
+    /// Its weight, and the decisions about it.
     pub scaling: crate::ShardScaling,
-    /// The state of its durability. Since format 6.
+    /// The state of its durability.
     pub durability: crate::ShardDurability,
 }
 

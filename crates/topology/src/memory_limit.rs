@@ -30,7 +30,9 @@ impl Database {
     /// The bytes that a shard may hold; 0: no limit. The target of a slot move has room for the arriving slots at once.
     pub fn memory_limit_on(&self, shard: ShardId) -> u64 {
         let total = self.limits.total_memory_bytes;
-        if let Some(share) = self.scaling.quota_shares.get(&shard).filter(|_| total > 0) {
+        if let Some(share) = self.scaling.quota_shares.get(&shard)
+            && total > 0
+        {
             let bytes = u128::from(total) * u128::from(*share) / u128::from(WHOLE_QUOTA);
             return u64::try_from(bytes).unwrap_or(total).max(1);
         }

@@ -58,7 +58,7 @@ pub struct Placement {
     pub read_regions: BTreeSet<Region>,
     /// The number of voters; 0: derived from `survive`.
     pub voters: u32,
-    /// When a write is acknowledged. Since format 6.
+    /// When a write is acknowledged.
     pub durability: Durability,
 }
 
@@ -144,7 +144,6 @@ impl ClusterMap {
 
     /// Whether a database has the settings that it began with, or has only been moved to the default home.
     pub fn is_untouched(&self, database: &Database) -> bool {
-        // Revisions stay 0 before format 5.
         let is_as_made =
             database.revision == 0 && database.placement == Placement::default() && database.spread == 0;
         let is_moved_home = database.revision == 1

@@ -1,4 +1,4 @@
-//! Records in the cluster map how far the restore of a database has come, so that another process can finish it. Since format 7.
+//! Records in the cluster map how far the restore of a database has come, so that another process can finish it.
 
 use crate::{ClusterMap, Database, DatabaseId, NodeCapacity, NodeId};
 
@@ -24,7 +24,7 @@ pub struct RestoreMark {
     pub request: u64,
     /// The time of the data that the command restores, in Unix milliseconds.
     pub source_ms: u64,
-    /// A hash that is equal for restores that write the same keys in the same order and manner. 0 before format 8.
+    /// A hash that is equal for restores that write the same keys in the same order and manner. 0: unknown.
     pub keys_hash: u64,
     /// The progress.
     pub stage: RestoreStage,
@@ -44,7 +44,7 @@ pub struct RestoreIntent {
 }
 
 impl Database {
-    /// The stage of the restore that has closed it; `None` if it is not closed. Before format 7, restores leave no mark.
+    /// The stage of the restore that has closed it; `None` if it is not closed.
     pub fn unfinished_restore(&self) -> Option<RestoreStage> {
         let unmarked = if self.never_opened { RestoreStage::Filling } else { RestoreStage::Overwriting };
         let stage = self

@@ -1,4 +1,4 @@
-//! Remembers the users that were removed or changed, so that no restore brings them back as they were. Since format 8.
+//! Remembers the users that were removed or changed, so that no restore brings them back as they were.
 //!
 //! A backup is older than the revocations that follow it, and a dropped database takes its own users along.
 

@@ -1,5 +1,5 @@
 //! Defines the part of the map by which the cluster balances itself: the mode, the capacities of nodes and the weights of
-//! shards. Since format 6.
+//! shards.
 
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -121,7 +121,7 @@ pub struct ShardScaling {
     pub weight: Weight,
     /// When the load last came near `weight`, to the day, in Unix milliseconds.
     pub peak_ms: u64,
-    /// The node that a running decision wants to lead the shard. Up to format 6, it outlasts the decision.
+    /// The node that a running decision wants to lead the shard. In replayed entries, it outlasts the decision.
     pub leader: Option<NodeId>,
     /// The move that a decision has asked for, until it has ended.
     pub relocation: Option<Relocation>,
@@ -137,7 +137,7 @@ pub fn permille(part: u64, whole: u64) -> u32 {
 impl ClusterMap {
     /// The scaling state that a shard's placement follows: none in the modes that ignore weights.
     pub fn scaling_of(&self, shard: ShardId) -> ShardScaling {
-        let info = self.shards.get(&shard).filter(|_| self.scaling.mode.uses_weights());
+        let info = if self.scaling.mode.uses_weights() { self.shards.get(&shard) } else { None };
         info.map(|info| info.scaling).unwrap_or_default()
     }
 

@@ -181,7 +181,7 @@ impl ClusterMap {
             let [from] = database.slots.shards()[..] else { return Err(SlotMoveError::Spread(name())) };
             (from, vec![all_slots()])
         } else {
-            let from = database.owner_of(runs).filter(|_| are_valid_ranges(runs));
+            let from = if are_valid_ranges(runs) { database.owner_of(runs) } else { None };
             (from.ok_or_else(|| SlotMoveError::InvalidRanges(name()))?, runs.to_vec())
         };
         if from == to {

@@ -13,10 +13,10 @@ pub const DEFAULT_USER: &[u8] = b"default";
 /// Maximum total size in bytes of the users of a database other than the default one. Every process holds them in its
 /// map.
 const USER_BYTES_MAX: usize = 256 << 10;
-/// The same for all databases together, which bounds the map. Since format 6.
+/// The same for all databases together, which bounds the map.
 const CLUSTER_USER_BYTES_MAX: usize = 128 << 20;
 
-/// The metadata of a credential, set when it is created. Since format 5.
+/// The metadata of a credential, set when it is created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
     /// Describes the purpose of the credential.
@@ -25,10 +25,10 @@ pub struct Token {
     pub created_ms: Option<u64>,
     /// The time from which the credential is rejected, in Unix milliseconds.
     pub expires_ms: Option<u64>,
-    /// The user of the same database that has created this one; empty for none, and for `default`. This
-    /// one is removed with it, and expires no later. Since format 8.
+    /// The user of the same database that has created this one; empty for none, and for `default`. This one is removed
+    /// with it, and expires no later.
     pub creator: Vec<u8>,
-    /// Its right to administer or to query indexes was asked for, and is no earlier default. Since format 8.
+    /// Its right to administer or to query indexes was asked for, and is no earlier default.
     pub has_explicit_rights: bool,
 }
 
@@ -123,8 +123,7 @@ impl ClusterMap {
         self.format.has(Feature::Scaling) && self.databases.user_bytes() >= CLUSTER_USER_BYTES_MAX
     }
 
-    /// Checks the user names and the resulting size of a change. From format 5 on, this also runs when the change is
-    /// applied from the log.
+    /// Checks the user names and the resulting size of a change. This also runs when the change is applied from the log.
     ///
     /// # Errors
     /// Fails if the change would be rejected regardless of revisions.
@@ -155,9 +154,8 @@ impl ClusterMap {
 
     /// Atomically creates, changes and removes users of a database. Their new revision is the map's next epoch.
     ///
-    /// # Errors
-    /// Fails if there is no such database, a user's revision is not the expected one, or another database has a user
-    /// of the same name. From format 5 on, also if `check_users` fails.
+    /// # Errors Fails if there is no such database, a user's revision is not the expected one, or another database has a
+    /// user of the same name. Also if `check_users` fails.
     pub fn change_users(
         &mut self,
         database: DatabaseId,
@@ -200,8 +198,8 @@ impl Database {
             match (users.get_mut(&name), rules) {
                 (_, None) => ended.extend(users.remove(&name).map(|_| (name, None))),
                 (Some(user), Some(rules)) => {
-                    let expires_ms =
-                        token.expires_ms.filter(|_| shortens).into_iter().chain(user.token.expires_ms).min();
+                    let earlier_ms = if shortens { token.expires_ms } else { None };
+                    let expires_ms = earlier_ms.into_iter().chain(user.token.expires_ms).min();
                     if expires_ms != user.token.expires_ms {
                         ended.push((name, expires_ms));
                     }

@@ -126,7 +126,7 @@ impl BareEngine {
     /// If there is not exactly one.
     pub fn reply(frames: &[u8]) -> Result<&[u8], BareError> {
         let mut replies = Replies::new(frames);
-        let reply = replies.next().filter(|_| replies.rest().is_empty()).ok_or(BareError::NoReply)?;
+        let (Some(reply), []) = (replies.next(), replies.rest()) else { return Err(BareError::NoReply) };
         Ok(ScriptReport::split(reply).map_or(reply, |(_, reply)| reply))
     }
 }

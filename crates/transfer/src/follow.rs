@@ -395,9 +395,10 @@ fn group_at(position: &FollowPosition, is_copying: bool) -> FollowGroup {
 }
 
 fn checked(replication_id: &str) -> Result<String, FollowError> {
-    match replication_id.len() <= REPLICATION_ID_BYTES_MAX {
-        true => Ok(replication_id.to_owned()),
-        false => Err(FollowError::Unsupported("the source's replication id is too long".to_owned())),
+    if replication_id.len() <= REPLICATION_ID_BYTES_MAX {
+        Ok(replication_id.to_owned())
+    } else {
+        Err(FollowError::Unsupported("the source's replication id is too long".to_owned()))
     }
 }
 

@@ -261,7 +261,10 @@ impl KeyCopier {
         })?;
         self.check_target()?;
         let SourceReader::Server(server) = source else { return Ok(self.expected.is_some()) };
-        let Some(before) = source_before.filter(|_| self.expected.is_some()) else { return Ok(false) };
+        if self.expected.is_none() {
+            return Ok(false);
+        }
+        let Some(before) = source_before else { return Ok(false) };
         // Keys of a slot that has moved may have escaped the scan. The comparison finds them, or reports the move.
         Ok(before.is_unchanged(server, done)? && guard::check_slots_at_rest(server, &slots).is_ok())
     }
@@ -315,7 +318,9 @@ impl KeyCopier {
                 Some(_) => Some(indexes::omission(&index.name, "only database 0 can have indexes")),
             });
         }
-        omitted.into_iter().for_each(|line| omissions.other(line));
+        for line in omitted.into_iter() {
+            omissions.other(line);
+        }
         if let Some(caveat) = contents.indexes.caveat() {
             (self.reporter)(TransferEvent::Note(caveat));
         }

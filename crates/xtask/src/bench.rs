@@ -176,9 +176,10 @@ pub(crate) fn run(options: &BenchOptions) -> Result<()> {
         Some(path) => resolve(path)?,
         None => build(if options.quick { "quick" } else { "release" })?,
     };
-    let effort = match options.quick {
-        true => Effort { rounds: options.rounds.min(2), seconds: 0.3, keys: 100_000 },
-        false => Effort { rounds: options.rounds, seconds: 1.5, keys: 1_000_000 },
+    let effort = if options.quick {
+        Effort { rounds: options.rounds.min(2), seconds: 0.3, keys: 100_000 }
+    } else {
+        Effort { rounds: options.rounds, seconds: 1.5, keys: 1_000_000 }
     };
     let wanted = |part| options.only.is_empty() && other.is_none() || options.only.contains(&part);
     let mut table = ResultTable::default();

@@ -59,7 +59,9 @@ fn listed_names(list: &str) -> impl Iterator<Item = &str> {
 /// The tests whose name is declared more often than it is listed, with their files.
 fn missing(declared: &[(String, PathBuf)], list: &str) -> Vec<String> {
     let mut unlisted: BTreeMap<&str, isize> = BTreeMap::new();
-    declared.iter().for_each(|(name, _)| *unlisted.entry(name).or_default() += 1);
+    for (name, _) in declared.iter() {
+        *unlisted.entry(name).or_default() += 1;
+    }
     listed_names(list).for_each(|name| *unlisted.entry(name).or_default() -= 1);
     let lacking = declared.iter().filter(|(name, _)| unlisted[name.as_str()] > 0);
     lacking.map(|(name, path)| format!("{name} in {}", path.display())).collect()

@@ -111,7 +111,9 @@ pub(crate) fn run(options: &PackageOptions) -> Result<()> {
     let mut sums = Command::new(if cfg!(target_os = "macos") { "shasum" } else { "sha256sum" });
     sums.args(cfg!(target_os = "macos").then_some("--algorithm=256"));
     fs::write(places.into.join("SHA256SUMS"), output(sums.args(&names).current_dir(&places.into))?)?;
-    names.iter().for_each(|name| eprintln!("=== {}", places.into.join(name).display()));
+    for name in names.iter() {
+        eprintln!("=== {}", places.into.join(name).display());
+    }
     Ok(())
 }
 

@@ -27,7 +27,7 @@ use crate::{
     runner::{self, SimOptions},
     soak, test_build,
 };
-use record::Record;
+use record::StepResults;
 
 const TOGETHER_MINUTES: u32 = 30;
 const SIMULATION_TIME: Duration = Duration::from_mins(15);
@@ -108,7 +108,7 @@ pub(crate) fn run(options: &ReleaseCheckOptions) -> Result<()> {
     }
     fs::create_dir_all(&folder)?;
     let path = folder.join("record.json");
-    let mut record = Record::read(&path)?;
+    let mut record = StepResults::read(&path)?;
     let binary = build(&folder, &mut record)?;
     record.write(&path)?;
     let outcome = Step::all().try_for_each(|step| {
@@ -124,7 +124,7 @@ fn previous_release() -> Result<Release> {
 }
 
 /// Builds the tests and the packages, and returns the product's binary. That is built only if its sources have changed.
-fn build(folder: &Path, record: &mut Record) -> Result<PathBuf> {
+fn build(folder: &Path, record: &mut StepResults) -> Result<PathBuf> {
     let began = Instant::now();
     test_build::everything()?;
     let inputs = folder.join("meridian.d");

@@ -22,7 +22,9 @@ pub(crate) fn step_with_report(name: &str, runner: &mut Command) -> Result<()> {
         eprintln!("=== skipped: nothing");
     } else {
         eprintln!("=== skipped, wholly or in part (with CI set, these tests fail):");
-        lines.iter().for_each(|line| eprintln!("{line}"));
+        for line in lines.iter() {
+            eprintln!("{line}");
+        }
     }
     outcome
 }

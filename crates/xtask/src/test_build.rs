@@ -48,7 +48,9 @@ pub(crate) fn everything() -> Result<()> {
     step("build and clippy", &mut cargo(&EVERYTHING)?)?;
     // Cargo repeats the warnings of finished targets. Denying them in the build would also stop the tests of unfinished work.
     let warnings = warnings(&output(cargo(&EVERYTHING)?.args(["--quiet", "--message-format", "json"]))?)?;
-    warnings.iter().for_each(|warning| eprintln!("{warning}"));
+    for warning in warnings.iter() {
+        eprintln!("{warning}");
+    }
     ensure!(warnings.is_empty(), "clippy: {} warnings", warnings.len());
     Ok(())
 }

@@ -107,7 +107,7 @@ fn has_drifted(command: &str, recorded: &str, shown: &str, elapsed: Duration) ->
         if command.starts_with("TTL ") {
             recorded.checked_sub(shown)
         } else {
-            shown.checked_sub(recorded).filter(|_| command.starts_with("OBJECT IDLETIME "))
+            if command.starts_with("OBJECT IDLETIME ") { shown.checked_sub(recorded) } else { None }
         }
     });
     drift.is_some_and(|drift| drift <= elapsed.as_secs() + 1)

@@ -67,7 +67,8 @@ pub fn with_shortest_doubles(spec: &CommandSpec, text: &str) -> String {
     let is_end = |char: char| !(char.is_ascii_digit() || ".e+-".contains(char));
     let parts = text.split_inclusive(is_end).map(|part| {
         let number = part.trim_end_matches(is_end);
-        let double = number.parse::<f64>().ok().filter(|_| number.contains(['.', 'e']) || number.len() > 15);
+        let double =
+            if number.contains(['.', 'e']) || number.len() > 15 { number.parse::<f64>().ok() } else { None };
         // Coordinates have 17 decimal places there, so one near 0 loses digits.
         let rounded = |double: f64| format!("{double:.17}").parse().expect("a printed number");
         let double = double.map(|double| if spec.group == Group::Geo { rounded(double) } else { double });

@@ -80,7 +80,9 @@ mod tests {
             let seeds = (target.seeds)();
             assert!(!seeds.is_empty(), "{}", target.name);
             eprintln!("{}", target.name);
-            seeds.iter().for_each(|seed| (target.run)(seed));
+            for seed in seeds.iter() {
+                (target.run)(seed);
+            }
             (target.run)(b"");
         }
     }

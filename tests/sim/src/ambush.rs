@@ -61,7 +61,9 @@ impl Script {
     }
 
     fn each(&mut self, nodes: &[NodeId], fault: impl Fn(NodeId) -> Fault) {
-        nodes.iter().for_each(|node| self.push(fault(*node)));
+        for node in nodes.iter() {
+            self.push(fault(*node));
+        }
     }
 
     fn wait(&mut self, least_ms: u64, most_ms: u64) {

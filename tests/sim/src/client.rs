@@ -361,7 +361,7 @@ pub(crate) fn number(value: &Value) -> i64 {
 /// The only reply in a part's replies.
 fn single(replies: &[u8]) -> Option<Value> {
     let mut replies = wire::Replies::new(replies);
-    let reply = replies.next().filter(|_| replies.rest().is_empty())?;
+    let (Some(reply), []) = (replies.next(), replies.rest()) else { return None };
     let (value, read) = decode(&Bytes::copy_from_slice(reply)).ok()??;
     (read == reply.len()).then_some(value)
 }

@@ -245,7 +245,9 @@ impl Driver {
         let survives = |voter| world::host_of(&map, voter).is_some_and(|host| !nodes.contains(&host));
         let is_staying = |voter: &NodeId| map.is_active(*voter);
         if map.shards[&ShardId::META].voters().filter(is_staying).any(survives) {
-            nodes.iter().for_each(|node| self.stop(*node, SimDisk::crash));
+            for node in nodes.iter() {
+                self.stop(*node, SimDisk::crash);
+            }
             self.world.destroyed.lock().extend(nodes);
             // A recovery may use a term again that only these have seen.
             self.one_leader = OneLeader::default();

@@ -144,14 +144,18 @@ impl Connection {
         match &mut self.transport {
             Transport::Socket(stream) => {
                 let mut bytes = Vec::new();
-                calls.iter().for_each(|call| write_command(&mut bytes, call.iter().map(|word| &word[..])));
+                for call in calls.iter() {
+                    write_command(&mut bytes, call.iter().map(|word| &word[..]));
+                }
                 stream.write_all(&bytes).await
             }
             Transport::Caller(caller) => {
                 let mut pipeline = Calls::default();
                 pipeline.attempt = self.attempt.take();
                 for call in calls {
-                    call.iter().for_each(|word| pipeline.word(word));
+                    for word in call.iter() {
+                        pipeline.word(word);
+                    }
                     pipeline.end();
                 }
                 let replies = Box::pin(caller.call(&mut pipeline)).await.map_err(io::Error::other)?;

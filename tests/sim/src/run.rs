@@ -267,7 +267,9 @@ impl Driver {
         if let Some((faults, mends)) = self.move_watch.strike(&world, next) {
             self.blows.pop_front();
             self.note(format!("blow: {next:?}"));
-            faults.into_iter().for_each(|fault| self.apply(fault));
+            for fault in faults.into_iter() {
+                self.apply(fault);
+            }
             self.mends.extend(mends.into_iter().map(|mend| (now + next.lasts, mend)));
         }
     }

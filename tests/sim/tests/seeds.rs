@@ -160,9 +160,12 @@ fn seeds_hold_and_repeat() {
     let seeds = requested_seeds();
     // Each kind of scenario begins at a round number, so a short run would repeat most of its seeds.
     let is_short = variable("MERIDIAN_SIM_SEEDS").unwrap_or(SEEDS) < TWICE_EVERY;
-    let twice = |seed: u64| match is_short {
-        true => seed == seeds[0] || seed == FIRST_COMBINED_SEED,
-        false => seed.is_multiple_of(TWICE_EVERY),
+    let twice = |seed: u64| {
+        if is_short {
+            seed == seeds[0] || seed == FIRST_COMBINED_SEED
+        } else {
+            seed.is_multiple_of(TWICE_EVERY)
+        }
     };
     let failures =
         on_all_processors(&seeds, |seed| if twice(seed) { hold_and_repeat(seed) } else { hold(seed) });

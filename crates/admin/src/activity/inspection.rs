@@ -84,7 +84,8 @@ impl Inspection {
 
     /// Fails if no node has answered.
     pub fn answered(mut self) -> Result<Inspection, AdminError> {
-        match self.missing.first_entry().filter(|_| self.answers.is_empty()) {
+        let first_missing = if self.answers.is_empty() { self.missing.first_entry() } else { None };
+        match first_missing {
             Some(first) => Err(first.remove()),
             None => Ok(self),
         }
@@ -94,7 +95,9 @@ impl Inspection {
     pub fn totals(&self) -> Vec<(&Source, Sample)> {
         let totals = self.sources.values().map(|(source, steps)| {
             let mut total = Sample::default();
-            steps.values().for_each(|step| total.add(step));
+            for step in steps.values() {
+                total.add(step);
+            }
             (source, total)
         });
         totals.collect()

@@ -66,7 +66,9 @@ impl Rates {
         };
         let per_second = |field| per_ms(field) * 1000.0;
         let mut sum = DatabaseSample::default();
-        parts.iter().for_each(|(sample, _)| sum.add(sample));
+        for (sample, _) in parts.iter() {
+            sum.add(sample);
+        }
         let lookups = sum.hits as f64 + sum.misses as f64;
         let is_covered = per_ms(|sample| sample.slot_ms) >= databases * f64::from(SLOT_COUNT) * COVERED_MIN;
         Rates {

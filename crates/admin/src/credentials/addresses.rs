@@ -70,9 +70,10 @@ impl ClientAddresses {
     ) -> Result<ClientAddresses, AdminError> {
         let own = seed.status(SEED_TIMEOUT).await?;
         let own_region = map.nodes.values().find(|node| node.id.0 == own.node).map(|node| &node.region);
-        let mut found = match region.is_none() || region == own_region {
-            true => ClientAddresses::of_node(map, &own, seed.address()),
-            false => ClientAddresses::default(),
+        let mut found = if region.is_none() || region == own_region {
+            ClientAddresses::of_node(map, &own, seed.address())
+        } else {
+            ClientAddresses::default()
         };
         if found.endpoints.redis.is_none() {
             let nodes = map

@@ -106,7 +106,7 @@ checks! {
     "old_backup": "{} has no recent backup";
     /// Warning: a node cannot deliver a finding to the webhook, or its metrics to `metrics_push`.
     "alerts_undelivered": "the receiver of {} fails";
-    /// Warning: a proxy is older than the cluster's format, or than 0.7.
+    /// Warning: a proxy is older than the cluster's format.
     "older_proxy": "the {} runs an earlier version";
     /// Critical: other machines can use the port `listen` without a credential.
     "open_admin_port": "other machines can administer {} without a credential";
@@ -115,8 +115,6 @@ checks! {
     /// Critical: the cluster secret or a password in the database `default` is an example from the manual. Every role and
     /// the metrics show it: one attempt to log in would tell as much.
     "example_secret": "the {} is the example from the manual";
-    /// Critical: a comment in a secret file counts as a cluster secret.
-    "comment_secret": "a comment in the file of the {} is a secret";
     /// Warning, or critical in the last 3 days: a certificate is in the last sixth of its life, which counts as 14 to 60
     /// days.
     "expiring_certificate": "a certificate of {} expires";

@@ -92,7 +92,7 @@ impl JobDescription {
         };
         let tally =
             |JobResult { keys, expired, kept, bytes }: JobResult| JobTally { keys, expired, kept, bytes };
-        let finish = report.finish.as_ref().filter(|_| map.awaits_finish(job));
+        let finish = if map.awaits_finish(job) { report.finish.as_ref() } else { None };
         JobDescription {
             id: job.id.to_string(),
             kind,
@@ -112,7 +112,7 @@ impl JobDescription {
             progress: job.worker.map(|_| JobProgress::of(job)),
             backup: report.backup.clone(),
             restored_to: report.time_ms.map(format_time),
-            result: report.result.filter(|_| is_done).map(tally),
+            result: if is_done { report.result.map(tally) } else { None },
             notes: report.notes.clone(),
             error: job.error.clone(),
             finish: finish.map(|finish| NewRestore::of(request, finish)),

@@ -105,11 +105,12 @@ pub(super) fn leaderless_groups(
             |node: &NodeId| held.contains_key(node) && !replicas.iter().any(|(holder, _)| holder == node);
         let opening = opening.get(&shard).copied();
         let missed = best.iter().flat_map(|(_, replica)| &replica.missed_moves);
+        let closed = if logs.is_empty() { info.replicas.keys().copied().find(is_closed) } else { None };
         leaderless.push(LeaderlessGroup {
             missed_moves: missed
                 .filter_map(|id| Some(map.databases.get(&DatabaseId(*id))?.name.clone()))
                 .collect(),
-            closed: info.replicas.keys().copied().find(is_closed).filter(|_| logs.is_empty()).or(opening),
+            closed: closed.or(opening),
             shard,
             is_in_memory,
             has_all_writes: settled && !is_in_memory && meets_every_quorum(&by_map),

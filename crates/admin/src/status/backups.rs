@@ -250,7 +250,7 @@ impl DatabaseBackups {
         let test_error = test_error.or(tested.and_then(|tested| tested.archive_error.clone()));
         let restorable_ms = record.and_then(|record| record.restorable).and_then(|range| {
             let RestorableRange { from_ms, until_ms, is_growing } = range;
-            let until_ms = until_ms.max(resolved_ms.filter(|_| is_growing && !has_gap).unwrap_or(0));
+            let until_ms = until_ms.max(if is_growing && !has_gap { resolved_ms.unwrap_or(0) } else { 0 });
             (from_ms <= until_ms).then_some([from_ms, until_ms])
         });
         // The range of the last job or survey ends before a restore too.

@@ -114,7 +114,9 @@ impl UsageReport {
         let amounts = |used| UsageAmounts::new(used, prices);
         let projection = |used| (month == Month::at(listed.now_ms)).then(|| amounts(used));
         let periods = |history: &DatabaseHistory| -> Vec<PeriodUsage> {
-            let periods = history.periods.iter().filter(|_| interval != UsageInterval::Month).map(|period| {
+            let periods: Vec<_> =
+                if interval != UsageInterval::Month { history.periods.iter().collect() } else { Vec::new() };
+            let periods = periods.into_iter().map(|period| {
                 let start = rfc3339(u64::from(period.hour) * HOUR_MS * 1000).replace(".000000", "");
                 PeriodUsage { start, amounts: amounts(period.into()) }
             });

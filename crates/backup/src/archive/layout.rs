@@ -37,7 +37,7 @@ pub struct ArchiveObject {
     /// record is later.
     pub resolved_ms: u64,
     /// How much later its own records and events may be, in milliseconds. It is 0 unless transactions over shards were
-    /// prepared or committed. Since format 6.
+    /// prepared or committed.
     pub overlap_ms: u64,
     /// Whether the entries' changes are lost.
     pub is_gap: bool,
@@ -281,12 +281,15 @@ impl BackupStore {
         }
         let read = self.objects.get_range(&self.archive_path(path), start..end).await;
         // Unlike an outage, a refusal does not pass, and must not keep pruning from all other objects.
-        read.map_err(|error| match is_denied(&error) {
-            true => BackupError::Segment {
-                path: path.to_owned(),
-                cause: SegmentError::Denied(root_cause(&error)),
-            },
-            false => self.failed(path, &error),
+        read.map_err(|error| {
+            if is_denied(&error) {
+                BackupError::Segment {
+                    path: path.to_owned(),
+                    cause: SegmentError::Denied(root_cause(&error)),
+                }
+            } else {
+                self.failed(path, &error)
+            }
         })
     }
 

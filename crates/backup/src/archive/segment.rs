@@ -82,7 +82,7 @@ pub struct SegmentIndex {
     /// See [`ArchiveObject::overlap_ms`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub overlap_ms: u64,
-    /// The ids of the databases whose prepared transactions hold `resolved_ms` back. Since format 6.
+    /// The ids of the databases whose prepared transactions hold `resolved_ms` back.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub held_back: BTreeSet<u32>,
     /// How much further all other databases are resolved, in milliseconds. At most `overlap_ms`.
@@ -93,14 +93,14 @@ pub struct SegmentIndex {
     /// How far the cluster time was ahead of the nodes' wall clocks at the upload; negative if it was behind.
     #[serde(default, skip_serializing_if = "is_default")]
     pub wall_offset_ms: i64,
-    /// The first log index and the id of each [branch](meridian_engine::Branch) from the entry before `first` on. Entries
-    /// before format 6 have none.
+    /// The first log index and the id of each [branch](meridian_engine::Branch) from the entry before `first` on. An entry
+    /// may have none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub branches: Vec<[u64; 2]>,
-    /// No entry before `first` has commands for a database with a higher id. Absent if that is unknown. Since format 7.
+    /// No entry before `first` has commands for a database with a higher id. Absent if that is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newest_database: Option<u32>,
-    /// Where restores have closed and opened databases, in log order. Since format 6.
+    /// Where restores have closed and opened databases, in log order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fences: Vec<ArchivedFence>,
     /// The ids of the databases whose changes in these entries were not recorded.
@@ -132,7 +132,7 @@ pub struct DatabaseBlocks {
     pub times_ms: Option<[u64; 2]>,
     /// Its [`DescribedDatabase`].
     pub description: Option<Block>,
-    /// Beside the description of a database that has no backup yet. Since format 7.
+    /// Beside the description of a database that has no backup yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creation: Option<Creation>,
     /// Its events, in log order.
@@ -275,8 +275,10 @@ impl SegmentIndex {
             serde_json::from_slice(json).map_err(|_| SegmentError::Damaged("its index is malformed"))?;
         let mut blocks =
             index.databases.iter().flat_map(|blocks| [blocks.changes, blocks.description]).flatten();
-        let end = blocks
-            .try_fold(0, |end: u64, block| end.checked_add(block.bytes).filter(|_| block.offset == end));
+        let end = blocks.try_fold(
+            0,
+            |end: u64, block| if block.offset == end { end.checked_add(block.bytes) } else { None },
+        );
         if end.and_then(|end| end.checked_add(blocks_at)) != Some(object_bytes) {
             return Err(SegmentError::Damaged("its size differs from that in its index"));
         }

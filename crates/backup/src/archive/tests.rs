@@ -25,7 +25,7 @@ const FORGOTTEN: DatabaseId = DatabaseId(2);
 const SECRET: &[u8] = b"planted-secret";
 
 fn store(bucket: &Arc<InMemory>, is_encrypted: bool) -> BackupStore {
-    let keys = MasterKeys::parse("a".repeat(64).as_bytes()).ok().filter(|_| is_encrypted);
+    let keys = if is_encrypted { MasterKeys::parse("a".repeat(64).as_bytes()).ok() } else { None };
     let objects = Arc::<InMemory>::clone(bucket);
     BackupStore::in_bucket("s3://b/p", objects, Path::from("p"), BackupReporter::new(|_| ())).with_keys(keys)
 }

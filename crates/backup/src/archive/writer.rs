@@ -214,9 +214,12 @@ fn descriptions(map: &ClusterMap, shard: ShardId, drops: &BTreeSet<DatabaseId>) 
     let owner = |dependent: &Dependent| if let Dependent::User(id, _) = dependent { Some(*id) } else { None };
     let with_dependents: BTreeSet<DatabaseId> = map.dependents.keys().filter_map(owner).collect();
     let here = map.databases.on(shard).filter(|(_, database)| !database.dropped);
-    let describe = |(id, database)| match with_dependents.contains(&id) {
-        true => (id, without_dependents(map, id, database).into()),
-        false => (id, map.databases[&id].clone()),
+    let describe = |(id, database)| {
+        if with_dependents.contains(&id) {
+            (id, without_dependents(map, id, database).into())
+        } else {
+            (id, map.databases[&id].clone())
+        }
     };
     let dropped = drops.iter().filter_map(|id| {
         let database = map.databases.get(id)?;
@@ -246,10 +249,12 @@ impl Session {
     ) -> Result<BTreeMap<DatabaseId, NamedKey>, BackupError> {
         let mut keys = BTreeMap::new();
         let mut missing = Vec::new();
-        for (id, name) in databases.into_iter().filter(|_| self.schedule.key.is_some()) {
-            match self.keys.lock().get(&id) {
-                Some(key) => keys.extend([(id, key.clone())]),
-                None => missing.push((id, name)),
+        if self.schedule.key.is_some() {
+            for (id, name) in databases.into_iter() {
+                match self.keys.lock().get(&id) {
+                    Some(key) => keys.extend([(id, key.clone())]),
+                    None => missing.push((id, name)),
+                }
             }
         }
         if !missing.is_empty() {

@@ -90,7 +90,9 @@ impl SavedCluster {
             };
             changes.push((format!("the endpoints of {region} ({})", urls.join(" ")), change));
         }
-        if let Some(prices) = self.prices.as_ref().filter(|_| self.prices != present.prices) {
+        if let Some(prices) = self.prices.as_ref()
+            && self.prices != present.prices
+        {
             let change = match present.prices {
                 Some(_) => taken(),
                 None => Ok(DatabaseChange::Prices(Some(prices.clone()))),

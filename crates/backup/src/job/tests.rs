@@ -237,7 +237,7 @@ async fn the_test_finds_damage_and_values_that_do_not_restore() {
         ([&[99, 14], SECRET].concat(), 1, None, "a key cannot be parsed"),
     ] {
         world.files.0.insert(SHOP, (body, keys));
-        world.bucket.inject(move |request| fault.filter(|_| request.ends_with("shop.rdb")));
+        world.bucket.inject(move |request| if request.ends_with("shop.rdb") { fault } else { None });
         let outcome = world.next_day().await;
         let result = &outcome.databases[&SHOP];
         assert!(matches!(result, BackupResult::TestFailed(error) if error.contains(complaint)), "{result:?}");

@@ -66,9 +66,10 @@ impl PreviousCopies {
             Ok::<_, BackupError>(source.positions(&ids).await)
         };
         // The copies of these databases meet the same error, and report it.
-        let mut positions = match ids.is_empty() {
-            true => BTreeMap::new(),
-            false => interruptible(copier.stop, positions).await.unwrap_or_default(),
+        let mut positions = if ids.is_empty() {
+            BTreeMap::new()
+        } else {
+            interruptible(copier.stop, positions).await.unwrap_or_default()
         };
         let unchanged = databases.iter().filter_map(|listed| {
             let ((from, previous), shards) = copies.remove(&listed.id).zip(positions.remove(&listed.id))?;

@@ -17,23 +17,16 @@ use crate::BackupError;
 #[serde(default)]
 pub struct SavedSettings {
     /// The values from `CONFIG SET` that differ from the defaults; those of `default` hold for the whole cluster. `None`:
-    /// unknown, as in the archive and in backups before format 6.
+    /// unknown, as in the archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) config: Option<BTreeMap<String, String>>,
-    #[serde(skip_serializing_if = "is_default")]
     limits: SavedLimits,
     name: String,
-    #[serde(skip_serializing_if = "is_default")]
     placement: SavedPlacement,
     #[serde(skip_serializing_if = "String::is_empty")]
     project: String,
     reads: Option<String>,
     slots: SavedSlots,
-}
-
-/// Release 0.6 cannot read the nulls of an empty patch.
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

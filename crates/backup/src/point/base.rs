@@ -17,12 +17,15 @@ pub(crate) struct Base {
 impl Base {
     /// `None` unless all shards of the copy were recording it, and it has no [flaw](SavedDatabase::flaw).
     pub(crate) fn new(name: &str, manifest: &Manifest, saved: &SavedDatabase) -> Option<Base> {
-        Base::of_copy(name, manifest, saved).filter(|_| saved.is_archived())
+        if saved.is_archived() { Base::of_copy(name, manifest, saved) } else { None }
     }
 
     /// As [`Base::new`], also if no archive continues the copy.
     fn of_copy(name: &str, manifest: &Manifest, saved: &SavedDatabase) -> Option<Base> {
-        let id = saved.id.filter(|_| !saved.shards.is_empty() && saved.flaw().is_none())?;
+        if saved.shards.is_empty() || saved.flaw().is_some() {
+            return None;
+        }
+        let id = saved.id?;
         let manifest = Manifest {
             databases: vec![saved.clone()],
             missing: Vec::new(),
@@ -69,7 +72,7 @@ impl Base {
         (self.cluster(), self.id) == (other.cluster(), other.id) && self.has_uid(other.saved().uid)
     }
 
-    /// Whether the database may have this uid. A program before format 6 saves none, even if the database has one.
+    /// Whether the database may have this uid. A backup may lack it, even if the database has one.
     pub(super) fn has_uid(&self, uid: u64) -> bool {
         let own = self.saved().uid;
         own == uid || own == 0 || uid == 0

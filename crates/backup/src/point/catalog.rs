@@ -65,9 +65,11 @@ impl From<SegmentIndex> for Summary {
             summary.changed.extend(blocks.changes.map(|_| id));
             summary.creations.extend(blocks.creation.map(|creation| (id, creation)));
             summary.described.extend(blocks.description.map(|_| (id, (blocks.name.clone(), blocks.uid))));
-            summary
-                .earliest_ms
-                .extend(blocks.times_ms.filter(|_| is_unproven).map(|[earliest, _]| (id, earliest)));
+            summary.earliest_ms.extend(if is_unproven {
+                blocks.times_ms.map(|[earliest, _]| (id, earliest))
+            } else {
+                None
+            });
             summary.omitted.extend((blocks.events_omitted > 0).then_some((id, blocks.events_omitted)));
             if !blocks.events.is_empty() {
                 summary.names.extend(blocks.name.map(|name| (id, name)));
@@ -85,7 +87,7 @@ impl Summary {
         name.resolved_ms.saturating_add(lag_ms)
     }
 
-    /// The id of the branch that has one of the segment's entries, or the entry before them; 0 before format 6.
+    /// The id of the branch that has one of the segment's entries, or the entry before them; 0 if unknown.
     pub(super) fn branch_at(&self, index: u64) -> u64 {
         branch_at(&self.branches, index)
     }

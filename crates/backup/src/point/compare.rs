@@ -62,7 +62,7 @@ pub(crate) async fn test_archives(
         // A destination that is used again lacks the segments of the time in which the archive went elsewhere.
         let record = map.backups.databases.get(&DatabaseId(new.id));
         let is_first = !map.backups.former.is_empty() && record.is_some_and(|record| record.tested.is_none());
-        let previous = previous.filter(|_| !is_first);
+        let previous = if !is_first { previous } else { None };
         let previous = match (previous, Created::in_map(map, DatabaseId(new.id))) {
             (None, Some(created)) => created.base(store, &tester.catalog).await?,
             (previous, _) => previous,

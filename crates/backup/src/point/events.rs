@@ -161,7 +161,9 @@ pub async fn list_events(
         let catalog = finder.catalog(cluster).await?;
         let own = bases.iter().filter(|base| base.cluster() == cluster);
         let names = own.map(|base| (base.id, base.saved().name.clone())).collect();
-        if let Some(name) = database.filter(|_| !has_archive) {
+        if let Some(name) = database
+            && !has_archive
+        {
             let roster = finder.sightings(&catalog, name, &[], PointInTime::Latest).await?;
             has_archive = roster
                 .named(name)

@@ -121,7 +121,9 @@ impl Sighting {
         id: u32,
     ) -> Result<String, BackupError> {
         let mut name = self.name.clone();
-        if let Some(segment) = self.written.as_ref().filter(|_| name.is_none()) {
+        if let Some(segment) = self.written.as_ref()
+            && name.is_none()
+        {
             let index = store.segment_index(&catalog.cluster, segment).await?;
             name = index.database(id).and_then(|blocks| blocks.name.clone());
         }

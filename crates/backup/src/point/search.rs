@@ -36,7 +36,9 @@ pub(super) async fn find(
     let usable = copies.iter().filter(|copy| point == PointInTime::Latest || copy.saved().is_archived());
     let bases: Vec<&Base> =
         usable.filter(|base| backup.is_none_or(|named| named == base.backup.name)).collect();
-    if let Some(backup) = backup.filter(|_| bases.is_empty()) {
+    if let Some(backup) = backup
+        && bases.is_empty()
+    {
         return Err(BackupError::Invalid(format!(
             "{backup} is no backup of \"{name}\" that the archive continues"
         )));

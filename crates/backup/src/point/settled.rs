@@ -43,9 +43,10 @@ impl Wanted<'_> {
         let Wanted { database, point, backup, cluster } = *self;
         let asked = point.unwrap_or(PointInTime::Latest);
         let is_newest = asked == PointInTime::Latest && backup.is_none();
-        let needs_archive = match is_newest {
-            true => PointFinder::new(store, store.list().await?).has_archive(cluster),
-            false => point.is_some(),
+        let needs_archive = if is_newest {
+            PointFinder::new(store, store.list().await?).has_archive(cluster)
+        } else {
+            point.is_some()
         };
         if needs_archive {
             match Box::pin(RestorePoint::find_settled(store, database, asked, backup, cluster, admin)).await {
@@ -79,7 +80,8 @@ impl RestorePoint {
         let mut retry = Retry::within(DROP_POLL_BACKOFF, DROP_TIMEOUT);
         loop {
             // The map is read first: a dropped database leaves it only once the archive has its last changes.
-            let map = match admin.filter(|_| wanted == PointInTime::Latest) {
+            let admin = if wanted == PointInTime::Latest { admin } else { None };
+            let map = match admin {
                 Some(admin) => Some(admin.map().await?),
                 None => None,
             };

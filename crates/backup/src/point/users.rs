@@ -19,7 +19,7 @@ struct ListedCopy<'c> {
     saved: &'c SavedDatabase,
 }
 
-/// A program before format 6 saves no uid, even if the database has one.
+/// A backup may lack the uid, even if the database has one.
 fn may_be_same(uid: u64, other: u64) -> bool {
     uid == other || uid == 0 || other == 0
 }
@@ -88,7 +88,7 @@ impl PointFinder<'_> {
             if summary.described.get(&id).is_some_and(is_own) {
                 match store.description_in(cluster, segment, id).await {
                     Ok(described) => {
-                        // Before format 8, a drop has no description, and the last changes of users may be missing.
+                        // A drop may have no description, and the last changes of users may then be missing.
                         let is_last =
                             summary.events_of(id).iter().any(|event| event.change == ArchiveChange::Dropped);
                         *known_ms = if is_last { u64::MAX } else { segment.name.resolved_ms.max(*known_ms) };

@@ -58,7 +58,9 @@ fn identity(base: &Base) -> Identity {
 /// The bases of each database, in their order.
 pub(super) fn by_database(bases: &[Base]) -> BTreeMap<Identity, Vec<&Base>> {
     let mut databases: BTreeMap<Identity, Vec<&Base>> = BTreeMap::new();
-    bases.iter().for_each(|base| databases.entry(identity(base)).or_default().push(base));
+    for base in bases.iter() {
+        databases.entry(identity(base)).or_default().push(base);
+    }
     databases
 }
 
@@ -162,9 +164,10 @@ impl<'w> Window<'w> {
         let mut from_ms = first.start_ms();
         let mut until_ms = None;
         for (previous, base) in bases.iter().zip(&bases[1..]) {
-            let chain = match self.is_known(known, previous, base) {
-                true => None,
-                false => Some(Chain::trace(store, self.catalog, previous, Cut::of(base)).await?),
+            let chain = if self.is_known(known, previous, base) {
+                None
+            } else {
+                Some(Chain::trace(store, self.catalog, previous, Cut::of(base)).await?)
             };
             let broken = chain.as_ref().and_then(|chain| chain.broken.as_ref());
             if broken.is_none() {
@@ -225,7 +228,11 @@ impl<'w> Window<'w> {
         let mut expired: Vec<ArchiveObject> = self.catalog.objects.iter().map(|object| object.name).collect();
         let horizon_ms = self.horizon_of_restores(store, restores).await?;
         expired.retain(|name| unneeded_from(name) <= horizon_ms);
-        let Some(pruned_ms) = expired.iter().map(unneeded_from).max().filter(|_| !dry_run) else {
+        if dry_run {
+            pruned.segments = expired.len();
+            return Ok(());
+        }
+        let Some(pruned_ms) = expired.iter().map(unneeded_from).max() else {
             pruned.segments = expired.len();
             return Ok(());
         };

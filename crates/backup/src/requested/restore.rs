@@ -22,13 +22,17 @@ impl Attempt<'_> {
     pub(super) async fn restore(&self, asked: &RestoreRequest) -> Result<(), BackupError> {
         let Attempt { store, job, stop, .. } = *self;
         let name = asked.target_name();
-        if let Some(target) = job.target.filter(|_| job.report.result.is_some()) {
+        if let Some(target) = job.target
+            && job.report.result.is_some()
+        {
             return interruptible(stop, self.open(name, target)).await;
         }
-        if let Some(target) = job.target.filter(|_| job.attempts > 1) {
+        if let Some(target) = job.target
+            && job.attempts > 1
+        {
             interruptible(stop, self.check_fence(name, target)).await?;
         }
-        let request = job.report.finish.as_deref().filter(|_| job.has_claimed).unwrap_or(asked);
+        let request = if job.has_claimed { job.report.finish.as_deref().unwrap_or(asked) } else { asked };
         let (backup, point) = interruptible(stop, Box::pin(self.choose(request))).await?;
         while_protected(store, &backup, Box::pin(self.write(request, &backup, point))).await?
     }
@@ -81,7 +85,9 @@ impl Attempt<'_> {
             cluster: request.cluster.as_deref(),
         };
         let (backup, mut point) = wanted.find(self.store, Some(&self.cluster.admin)).await?;
-        point.iter_mut().for_each(|point| point.limit_memory(REPLAY_BYTES_MAX));
+        for point in point.iter_mut() {
+            point.limit_memory(REPLAY_BYTES_MAX);
+        }
         Ok((backup, point))
     }
 

@@ -22,8 +22,8 @@ impl Restore<'_> {
         let reading = self.probe().read(None).await;
         let map = self.cluster.router.map();
         task.check_target(&map)?;
-        let intent = task.mark(&map, RestoreStage::Counting).map(|mark| RestoreIntent {
-            mark,
+        let intent = Some(RestoreIntent {
+            mark: task.mark(&map, RestoreStage::Counting),
             memory_bytes: task.footprint.bytes(),
             capacities: reading.new_capacities(&map),
         });
@@ -31,7 +31,7 @@ impl Restore<'_> {
         let map = self.cluster.router.map();
         let (id, database) = map.database_named(&task.name).ok_or(BackupError::DatabaseDropped)?;
         // Another run may have taken the database over, or even opened it, before this one has seen it.
-        if database.restore != task.mark(&map, RestoreStage::Counting) || !database.never_opened {
+        if database.restore != Some(task.mark(&map, RestoreStage::Counting)) || !database.never_opened {
             return Err(BackupError::Overtaken { database: task.name.clone() });
         }
         self.await_enforced(task, id, database.fence).await
@@ -60,7 +60,7 @@ impl Restore<'_> {
         let seen = if task.empties().is_some() { map.databases[&id].fence.token } else { task.token };
         // Until its users are replaced, the database belongs to no command.
         let request = if task.replaces_users { 0 } else { task.options.request };
-        let mark = |stage| task.mark(&map, stage).map(|mark| RestoreMark { request, ..mark });
+        let mark = |stage| Some(RestoreMark { request, ..task.mark(&map, stage) });
         let fence = match task.stage {
             Some(stage) => Some(self.close_in_map(task, id, seen, mark(stage)).await?),
             None => None,
@@ -115,23 +115,22 @@ impl Restore<'_> {
         job: Option<&JobRecord>,
     ) -> Result<(ClosedDatabase, bool), BackupError> {
         let is_counting = task.stage == Some(RestoreStage::Counting);
-        let keys = match is_counting {
-            true => write::count_closed(&self.cluster.router, &closed).await?,
-            false => 0,
-        };
+        let keys = if is_counting { write::count_closed(&self.cluster.router, &closed).await? } else { 0 };
         if keys > 0 && task.options.existing == ExistingKeys::Refuse {
             self.cluster.admin.open_database(&closed, None).await?;
             return Err(BackupError::NotEmpty { database: task.name.clone(), keys });
         }
         self.apply_settings(task, closed.id, &mut restored.settings).await?;
         restored.users = users::restore(self.cluster, task, closed.id).await?;
-        if let Some(job) = job.filter(|_| task.options.users) {
+        if let Some(job) = job
+            && task.options.users
+        {
             // Adding them again would revive those that are revoked meanwhile.
             job.commit(|report| report.finish.iter_mut().for_each(|finish| finish.users = false)).await?;
         }
         if is_counting || task.replaces_users {
             let stage = if keys == 0 { RestoreStage::Filling } else { RestoreStage::Overwriting };
-            let mark = task.mark(&self.cluster.router.map(), stage);
+            let mark = Some(task.mark(&self.cluster.router.map(), stage));
             let fence = self.close_in_map(task, closed.id, closed.token, mark).await?;
             closed = self.await_enforced(task, closed.id, fence).await?;
         }
@@ -161,10 +160,11 @@ impl Restore<'_> {
         let database = map.databases.get(&id).ok_or(BackupError::DatabaseDropped)?;
         let is_same = database.restore.is_some_and(|mark| mark.keys_hash == task.keys_hash);
         let run = Some(database.fence.run).filter(|run| is_same && *run != 0);
-        let mark = task.mark(&map, RestoreStage::Overwriting);
-        let set = match map.format.has(Feature::RestoreProgress) {
-            true => admin.set_run_in_map(id, task.token, run, mark).await,
-            false => admin.set_in_map(id, task.token, DatabaseMode::Open, mark).await,
+        let mark = Some(task.mark(&map, RestoreStage::Overwriting));
+        let set = if map.format.has(Feature::RestoreProgress) {
+            admin.set_run_in_map(id, task.token, run, mark).await
+        } else {
+            admin.set_in_map(id, task.token, DatabaseMode::Open, mark).await
         };
         let fence = set.map_err(|error| overtaken(task, error))?;
         self.await_enforced(task, id, fence).await.map(|_| fence)
@@ -177,7 +177,7 @@ impl Restore<'_> {
         id: DatabaseId,
         token: u64,
     ) -> Result<(), BackupError> {
-        let mark = task.mark(&self.cluster.router.map(), RestoreStage::Done);
+        let mark = Some(task.mark(&self.cluster.router.map(), RestoreStage::Done));
         match self.cluster.admin.set_in_map(id, token, DatabaseMode::Open, mark).await {
             Ok(_) | Err(AdminError::Conflict) => Ok(()),
             Err(error) => Err(error.into()),

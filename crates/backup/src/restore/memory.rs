@@ -55,7 +55,9 @@ impl Drop for Reservation {
 
 /// Adds `more` to `sum`.
 pub(super) fn add(sum: &mut NodeBytes, more: &NodeBytes) {
-    more.iter().for_each(|(node, bytes)| *sum.entry(*node).or_default() += bytes);
+    for (node, bytes) in more.iter() {
+        *sum.entry(*node).or_default() += bytes;
+    }
 }
 
 /// The memory of the nodes that have answered, and the size of one database on each of its shards that has a leader.
@@ -89,9 +91,10 @@ fn holders(map: &ClusterMap, shard: ShardId) -> impl Iterator<Item = NodeId> {
 /// The size and the limit of the shard that is furthest above a database's quota, if one is.
 fn over_quota(database: &Database, sizes: &ShardBytes, is_closed: bool) -> Option<(u64, u64)> {
     // A quota that is divided by size is divided anew once the database is open.
-    let sizes = match is_closed && database.divides_quota_by_size() {
-        true => vec![(sizes.values().sum(), database.memory_limit())],
-        false => sizes.iter().map(|(shard, size)| (*size, database.memory_limit_on(*shard))).collect(),
+    let sizes = if is_closed && database.divides_quota_by_size() {
+        vec![(sizes.values().sum(), database.memory_limit())]
+    } else {
+        sizes.iter().map(|(shard, size)| (*size, database.memory_limit_on(*shard))).collect()
     };
     sizes.into_iter().filter(|(size, limit)| size > limit).max_by_key(|(size, limit)| size - limit)
 }
@@ -168,7 +171,7 @@ impl Reading {
             let held =
                 || parts.iter().filter(|(shard, _)| holders(map, **shard).any(|holder| holder == *node));
             let bytes: u64 = held().map(|(_, bytes)| bytes).sum();
-            let freed: u64 = held().filter(|_| demand.flushes).map(|(shard, _)| size(shard)).sum();
+            let freed: u64 = if demand.flushes { held().map(|(shard, _)| size(shard)).sum() } else { 0 };
             let left = NodeMemory { used: memory.used.saturating_sub(freed), ..*memory };
             let needed = bytes + reserved.get(node).copied().unwrap_or(0);
             if bytes > 0 {
@@ -216,11 +219,15 @@ impl Reading {
 
     /// The warning for a new database whose keys exceed the quota that was saved with them.
     pub(super) fn quota_warning(&self, id: DatabaseId, database: &Database) -> Option<String> {
-        over_quota(database, &self.sizes, true).filter(|_| has_quota(id, database))?;
+        if !has_quota(id, database) {
+            return None;
+        }
+        over_quota(database, &self.sizes, true)?;
         let name = &database.name;
-        let effect = match database.limits.eviction.is_empty() {
-            true => "its next write gets OOM",
-            false => "it evicts keys once it is open, as it has at the source",
+        let effect = if database.limits.eviction.is_empty() {
+            "its next write gets OOM"
+        } else {
+            "it evicts keys once it is open, as it has at the source"
         };
         Some(format!(
             "warning: {name} exceeds its quota, so {effect}: `meridian db alter {name}` raises the quota"

@@ -1,6 +1,5 @@
 //! The checks before a restore. They cover all databases, and write nothing.
 
-use meridian_admin::AdminError;
 use meridian_admin::admission::Footprint;
 use meridian_topology::{
     ClusterMap, DEFAULT_USER, Database, DatabaseId, DatabaseMode, ExistingKeys, Feature, RestoreMark,
@@ -139,16 +138,16 @@ impl RestoreTask {
         }
     }
 
-    /// The mark for a stage; `None` while the cluster's format has no marks.
-    pub(super) fn mark(&self, map: &ClusterMap, stage: RestoreStage) -> Option<RestoreMark> {
+    /// The mark for a stage.
+    pub(super) fn mark(&self, map: &ClusterMap, stage: RestoreStage) -> RestoreMark {
         let RestoreOptions { request, source_ms, .. } = self.options;
-        map.format.has(Feature::RestoreMarks).then_some(RestoreMark {
+        RestoreMark {
             request,
             source_ms,
             keys_hash: if map.format.has(Feature::RestoreProgress) { self.keys_hash } else { 0 },
             stage,
             has_users: self.has_users,
-        })
+        }
     }
 }
 
@@ -169,10 +168,6 @@ fn check_settings(map: &ClusterMap, task: &RestoreTask) -> Result<(), BackupErro
             "its placement: {reason}. Add nodes, or choose another placement with `meridian db {verb} {name}`, and restore \
              into that database with --db {name} --users"
         )));
-    }
-    if task.target.is_none() {
-        let checked = map.format.require(settings.creation(name, None).needs());
-        checked.map_err(|error| BackupError::Invalid(format!("the settings of \"{name}\": {error}")))?;
     }
     Ok(())
 }
@@ -203,7 +198,6 @@ impl Restore<'_> {
         options: &RestoreOptions,
         planned: &mut NodeBytes,
     ) -> Result<Vec<RestoreTask>, BackupError> {
-        self.cluster.router.map().format.require(Feature::Search).map_err(AdminError::from)?;
         self.check_options(options)?;
         self.check_room(options)?;
         let mut tasks = Vec::new();
@@ -427,13 +421,14 @@ impl Restore<'_> {
         }
         let is_lost = has_lost_shard(map, database);
         let is_all_lost = database.slots.shards().into_iter().all(|shard| map.is_abandoned(shard));
-        let keys = match is_lost {
-            true => None,
-            false => Some(
+        let keys = if is_lost {
+            None
+        } else {
+            Some(
                 count_keys(&self.cluster.router, id)
                     .await
                     .map_err(|error| BackupError::Shard(error.to_string()))?,
-            ),
+            )
         };
         let is_new = is_new_if_empty && keys == Some(0);
         match (existing, keys) {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use meridian_topology::{ClusterMap, DatabaseChange, Feature, RestoreMark, RestoreStage};
+use meridian_topology::{ClusterMap, DatabaseChange, RestoreMark, RestoreStage};
 use sha2::{Digest, Sha256};
 
 use super::RestoreOptions;
@@ -64,9 +64,7 @@ fn mark_of(map: &ClusterMap, options: &RestoreOptions, name: &str) -> Option<Res
 /// If the meta group is unavailable.
 #[meridian_rt::boxed(?Send)]
 pub async fn end_restore(cluster: &BackupCluster, request: u64) -> Result<(), BackupError> {
-    if cluster.router.map().format.has(Feature::RestoreMarks) {
-        cluster.admin.change_database(DatabaseChange::EndRestore(request)).await?;
-    }
+    cluster.admin.change_database(DatabaseChange::EndRestore(request)).await?;
     Ok(())
 }
 

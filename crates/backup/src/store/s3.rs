@@ -231,9 +231,10 @@ fn check_value(key: Key, value: &str) -> Result<(), &'static str> {
 fn check_url(text: &str) -> Result<(), &'static str> {
     let has_scheme =
         text.parse::<http::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
-    match has_scheme && text.len() <= URL_BYTES_MAX && Url::parse(text).is_ok() {
-        true => Ok(()),
-        false => Err("is not a URL: write http://HOST:PORT or https://HOST"),
+    if has_scheme && text.len() <= URL_BYTES_MAX && Url::parse(text).is_ok() {
+        Ok(())
+    } else {
+        Err("is not a URL: write http://HOST:PORT or https://HOST")
     }
 }
 

@@ -101,7 +101,9 @@ mod tests {
             place_of(Command::Proxy(ProxyCommand::Publish)),
             place_of(Command::Proxy(ProxyCommand::AclLog)),
         ];
-        places.iter().for_each(|place| set.set(*place, true));
+        for place in places.iter() {
+            set.set(*place, true);
+        }
         assert_eq!(CommandSet::from_bytes(&set.to_bytes()), Some(set.clone()));
         assert!(places.iter().all(|place| set.contains(*place)));
         set.set(places[0], false);

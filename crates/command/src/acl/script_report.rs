@@ -120,7 +120,9 @@ impl ScriptReport {
             body.push(EXECUTED);
             put_count(&mut body, usize::from(*db_index));
             let mut texts = Vec::new();
-            words.iter().for_each(|word| put(&mut texts, word));
+            for word in words.iter() {
+                put(&mut texts, word);
+            }
             put(&mut body, &texts);
         }
         for (code, count) in &self.errors {

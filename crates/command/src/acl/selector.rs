@@ -205,9 +205,8 @@ impl Selector {
     /// Whether a channel is permitted. A pattern is permitted only if it literally equals one of the selector's
     /// patterns.
     pub(super) fn permits_channel(&self, channel: &[u8], is_pattern: bool, steps: &mut Steps) -> bool {
-        let fits = |own: &Vec<u8>| match is_pattern {
-            true => steps.equal(own, channel),
-            false => steps.glob(own, channel, false),
+        let fits = |own: &Vec<u8>| {
+            if is_pattern { steps.equal(own, channel) } else { steps.glob(own, channel, false) }
         };
         self.all_channels || self.channels.iter().any(fits)
     }
@@ -241,16 +240,16 @@ impl Selector {
 
     /// The rules from which [`Selector::set`] rebuilds this selector.
     pub(super) fn rules(&self) -> Vec<Vec<u8>> {
-        let mut rules: Vec<Vec<u8>> = match self.all_keys {
-            true => vec![b"~*".to_vec()],
-            false => self.keys.iter().map(KeyPattern::rule).collect(),
+        let mut rules: Vec<Vec<u8>> = if self.all_keys {
+            vec![b"~*".to_vec()]
+        } else {
+            self.keys.iter().map(KeyPattern::rule).collect()
         };
-        match self.all_channels {
-            true => rules.push(b"&*".to_vec()),
-            false => {
-                rules.push(b"resetchannels".to_vec());
-                rules.extend(self.channels.iter().map(|channel| [b"&", channel.as_slice()].concat()));
-            }
+        if self.all_channels {
+            rules.push(b"&*".to_vec())
+        } else {
+            rules.push(b"resetchannels".to_vec());
+            rules.extend(self.channels.iter().map(|channel| [b"&", channel.as_slice()].concat()));
         }
         rules.extend(self.commands_rules().map(|rule| rule.as_bytes().to_vec()));
         rules

@@ -17,9 +17,10 @@ impl ReplyError {
             |key: &[u8]| format!(" for the key \"{}\"", key[..key.len().min(KEY_BYTES_SHOWN)].escape_ascii());
         let command = command.replace('|', " ");
         let key = key.map(shown).unwrap_or_default();
-        let state = match is_damaged {
-            true => "a part of its transaction is applied, so the source must be copied again",
-            false => "nothing of it is applied",
+        let state = if is_damaged {
+            "a part of its transaction is applied, so the source must be copied again"
+        } else {
+            "nothing of it is applied"
         };
         let reason = String::from_utf8_lossy(reason);
         ReplyError::from_bytes(

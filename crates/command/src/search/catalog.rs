@@ -130,7 +130,9 @@ impl Catalog {
             put(&mut out, &index.name);
             for list in [&index.aliases, &index.prefixes, &index.arguments] {
                 out.extend((list.len() as u32).to_le_bytes());
-                list.iter().for_each(|text| put(&mut out, text));
+                for text in list.iter() {
+                    put(&mut out, text);
+                }
             }
         }
         out
@@ -185,7 +187,9 @@ mod tests {
     fn a_name_stands_for_one_index_and_survives_the_encoding() {
         let mut catalog = Catalog::default();
         assert!(catalog.encode().is_empty());
-        [index("b", "x"), index("a", "x"), index("c", "a")].into_iter().for_each(|one| catalog.insert(one));
+        for one in [index("b", "x"), index("a", "x"), index("c", "a")].into_iter() {
+            catalog.insert(one);
+        }
         assert_eq!(catalog.indexes().iter().map(|one| one.aliases.len()).collect::<Vec<_>>(), [1, 0, 0]);
         let encoded = catalog.encode();
         assert_eq!(Catalog::decode(&encoded), Some(catalog));

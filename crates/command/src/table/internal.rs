@@ -23,8 +23,7 @@ pub(super) const SETTINGS: Row = Row::read("SETTINGS", Server, Exactly(1))
 pub(super) const EVICT: Row = Row::internal("EVICT", AtLeast(2));
 
 /// Marks memory as full for the rest of the log entry, so that commands that may need more are rejected. Added by the
-/// leader. With an argument (since format 5), the database holds twice its limit, and scripts lose their exemptions
-/// too.
+/// leader. With an argument, the database holds twice its limit, and scripts lose their exemptions too.
 pub(super) const MEMORY_FULL: Row = Row::internal("MEMORY-FULL", AtLeast(1));
 
 /// Defers the database's expensive commands for the rest of the log entry, because one of its long reads occupies the

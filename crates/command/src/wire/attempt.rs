@@ -1,7 +1,7 @@
 //! Encodes the *attempt* that a record belongs to: one transmission of a request whose client marks its retries.
 //!
-//! It follows the record's arguments, as `request u64 | stamp u64 | step u8`, if the record has the flag [`ATTEMPT`]. So it stays
-//! with its command in a batch, a transaction and a redirect, which a wrapper would not. Since format 8.
+//! It follows the record's arguments, as `request u64 | stamp u64 | step u8`, if the record has the flag [`ATTEMPT`]. So
+//! it stays with its command in a batch, a transaction and a redirect, which a wrapper would not.
 
 use super::{ATTEMPT, ExecutionMode, FLAGS_AT, take_u32};
 

@@ -132,7 +132,10 @@ impl<'a> Record<'a> {
     /// The records that each read one of the [streams](Record::streams) of this one. `None` also if each read depends on
     /// the earlier ones.
     pub fn by_stream(&self) -> Option<Vec<u8>> {
-        let [options, keys, ids] = self.streams().filter(|_| !self.limits_all_streams())?;
+        if self.limits_all_streams() {
+            return None;
+        }
+        let [options, keys, ids] = self.streams()?;
         let read = |(key, id)| super::record_as(self.head, self.manner, &[options, &[key, id]].concat());
         Some(keys.iter().copied().zip(ids.iter().copied()).flat_map(read).collect())
     }

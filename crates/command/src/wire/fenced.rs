@@ -14,7 +14,7 @@ pub const HELD_WHILE_CLOSED: &[u8] = b"+LOADING\r\n";
 pub struct FencePass {
     /// The token of the fence.
     pub token: u64,
-    /// Set if the record restores a key that must be written at most once. Since format 8.
+    /// Set if the record restores a key that must be written at most once.
     pub key: Option<KeyNumber>,
 }
 

@@ -18,7 +18,7 @@ pub struct Once<'a> {
     pub key: &'a [u8],
     /// For how long the reply is kept, in milliseconds.
     pub keep_ms: u64,
-    /// The [`fingerprint`] of the whole command, if the record is one shard's share of it. Since format 5.
+    /// The [`fingerprint`] of the whole command, if the record is one shard's share of it.
     pub whole: Option<u128>,
 }
 
@@ -49,7 +49,8 @@ impl<'a> Once<'a> {
     }
 }
 
-/// Hashes a command that can be split by key, independently of its reply protocol. The hash function is part of format 5.
+/// Hashes a command that can be split by key, independently of its reply protocol. The hash function is part of the
+/// format.
 ///
 pub fn fingerprint(head: Head, args: &[&[u8]]) -> u128 {
     let mut hasher = SipHasher13::new_with_keys(0x7368_6172_6573, 0x0077_686f_6c65);

@@ -38,8 +38,8 @@ pub struct KeySelection {
     pub copied: BTreeSet<Vec<u8>>,
     /// The records of the commands that the last run has called on each remote key.
     pub calls: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// The idempotency keys whose records other shards than the home may have: that of a command that splits by key, or
-    /// from format 8 on those of a batch.
+    /// The idempotency keys whose records other shards than the host may have: that of a command that splits by key, or
+    /// those of a batch.
     pub idempotency_keys: BTreeSet<Vec<u8>>,
 }
 
@@ -75,12 +75,12 @@ pub struct RunHead {
     pub is_batch: bool,
     /// The batch does not end early for a blocked client, like a [long one](super::PrepareKind::LongBatch).
     pub is_long: bool,
-    /// Each reply of the batch is a bulk string, which begins with the report of its scripts. From format 8 on.
+    /// Each reply of the batch is a bulk string, which begins with the report of its scripts.
     pub frames_replies: bool,
     /// The coordinator knows [`KeySelection::scans`].
     pub scans_ranges: bool,
     /// The shard that runs it.
-    pub home: ShardId,
+    pub host: ShardId,
     /// The last slot of each range with its shard, in ascending order.
     pub slots: Vec<(u64, ShardId)>,
 }
@@ -205,7 +205,7 @@ impl RunHead {
     /// The shard of a slot.
     pub fn owner(&self, slot: Slot) -> ShardId {
         let at = self.slots.partition_point(|(last, _)| *last < slot.number().into());
-        self.slots.get(at).map_or(self.home, |(_, shard)| *shard)
+        self.slots.get(at).map_or(self.host, |(_, shard)| *shard)
     }
 
     /// Encodes the head.
@@ -216,7 +216,7 @@ impl RunHead {
             + u64::from(self.scans_ranges) * SCANS_RANGES
             + u64::from(self.is_long) * IS_LONG
             + u64::from(self.frames_replies) * FRAMES_REPLIES;
-        put(&mut out, [self.time_ms, self.fill, flags, self.home.0.into()]);
+        put(&mut out, [self.time_ms, self.fill, flags, self.host.0.into()]);
         put(&mut out, self.slots.iter().flat_map(|(last, shard)| [*last, shard.0.into()]));
         out
     }
@@ -227,7 +227,7 @@ impl RunHead {
         let time_ms = take(&mut rest)?;
         let fill = take(&mut rest)?;
         let flags = take(&mut rest)?;
-        let home = take_shard(&mut rest)?;
+        let host = take_shard(&mut rest)?;
         Some(RunHead {
             id,
             time_ms,
@@ -236,7 +236,7 @@ impl RunHead {
             is_long: flags & IS_LONG != 0,
             frames_replies: flags & FRAMES_REPLIES != 0,
             scans_ranges: flags & SCANS_RANGES != 0,
-            home,
+            host,
             slots: take_all(rest, |rest| Some((take(rest)?, take_shard(rest)?)))?,
         })
     }
@@ -294,7 +294,7 @@ mod tests {
             id,
             time_ms: 4,
             fill: 1,
-            home: ShardId(5),
+            host: ShardId(5),
             slots: vec![(99, ShardId(5)), (16383, ShardId(6))],
         };
         assert_eq!(RunHead::decode(&head.encode()), Some(head.clone()));

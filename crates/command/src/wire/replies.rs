@@ -46,7 +46,9 @@ mod tests {
     fn replies_read_back_and_a_truncated_frame_stays_unread() {
         let written = [&b"+OK\r\n"[..], b"", b":1\r\n"];
         let mut frames = Vec::new();
-        written.iter().for_each(|reply| Replies::put(&mut frames, reply));
+        for reply in written.iter() {
+            Replies::put(&mut frames, reply);
+        }
         assert_eq!(Replies::new(&frames).collect::<Vec<_>>(), written);
         for cut in 14..frames.len() {
             let mut replies = Replies::new(&frames[..cut]);

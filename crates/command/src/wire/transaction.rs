@@ -30,13 +30,12 @@ pub enum PrepareKind {
     /// Inherits the locks of the attempt whose [successor](TransactionId::successor) it is, and fails without them.
     UnderLocks,
     /// Like `Commands`, for commands that need not be one transaction. It fails if they would differ outside one: if some
-    /// would be deferred, or a blocked client would be served between them. From format 7 on, scripts may be among them,
-    /// and from format 8 on commands with idempotency keys.
+    /// would be deferred, or a blocked client would be served between them. Scripts may be among them, and commands with
+    /// idempotency keys.
     Batch,
-    /// Like `Batch`, but blocked clients are served at its end. From format 8 on.
+    /// Like `Batch`, but blocked clients are served at its end.
     LongBatch,
-    /// Holds up all writes of the database until its abort. Reads and expiry go on, so it only makes a conflict unlikely. From
-    /// format 8 on.
+    /// Holds up all writes of the database until its abort. Reads and expiry go on, so it only makes a conflict unlikely.
     WritePause,
 }
 
@@ -76,10 +75,10 @@ pub struct PreparePoint {
     pub stamp_ms: u64,
     /// Whether the commit changes anything there.
     pub writes: bool,
-    /// Whether the commit sends the messages of scripts, in the reply to a prepare. From format 8 on.
+    /// Whether the commit sends the messages of scripts, in the reply to a prepare.
     pub publishes: bool,
     /// The memory of the database there, in the reply to a prepare: 0 if it has room, 1 if the node is full, 2 at its own limit,
-    /// and 3 far over it. Before format 7, 1 stands for either limit, and 2 for far over.
+    /// and 3 far over it. Without `Feature::QuotaErrors`, 1 stands for either limit, and 2 for far over.
     pub fill: u64,
 }
 
@@ -238,7 +237,9 @@ impl TransactionOrder {
             TransactionOrder::Forget(ids) => (5, &ids[..]),
         };
         let mut out = vec![kind];
-        ids.iter().for_each(|id| id.put(&mut out));
+        for id in ids.iter() {
+            id.put(&mut out);
+        }
         if let TransactionOrder::Commit(_, decision) = self {
             decision.put(&mut out);
         }
@@ -292,7 +293,9 @@ impl<'a> ParticipantReply<'a> {
                 8
             }
             ParticipantReply::List(ids) => {
-                ids.iter().for_each(|id| id.put(&mut out));
+                for id in ids.iter() {
+                    id.put(&mut out);
+                }
                 9
             }
             ParticipantReply::Data(bytes) => {

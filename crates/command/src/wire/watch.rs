@@ -58,7 +58,9 @@ mod tests {
         let conditions =
             [0, 300, u64::MAX].map(|moment| WatchCondition { db_index: 3, moment, key: &[7; 200] });
         let mut bytes = Vec::new();
-        conditions.iter().for_each(|condition| condition.put(&mut bytes));
+        for condition in conditions.iter() {
+            condition.put(&mut bytes);
+        }
         assert_eq!(WatchCondition::decode_all(&bytes), Some(conditions.to_vec()));
         assert_eq!(WatchCondition::decode_all(&bytes[..bytes.len() - 1]), None);
     }

@@ -86,7 +86,9 @@ impl TrafficWorker {
             (seen.count, seen.last.clone())
         };
         let read = |is_stale| OperationKind::Read { is_stale };
-        if let Some(AcknowledgedKey { shard, key, value }) = last.filter(|_| turn.is_multiple_of(2)) {
+        if let Some(AcknowledgedKey { shard, key, value }) = last
+            && turn.is_multiple_of(2)
+        {
             let reply = self.call(&["GET", &key]).await;
             let is_stale = reply.as_ref().is_ok_and(|reply| reply.as_str() != Some(value.as_str()));
             return (shard, read(is_stale), reply.map(drop));

@@ -1,4 +1,4 @@
-//! Identifies the history that a log index belongs to. Since format 6.
+//! Identifies the history that a log index belongs to.
 //!
 //! After a rollback of the disks, a log has other entries at indexes that the archive has already. Every leader begins
 //! its term with an entry that the engine does not see, so histories part only where the engine's indexes skip. Each
@@ -65,7 +65,7 @@ impl Lineage {
         self.branches.len() + self.fences.len()
     }
 
-    /// Whether the shard has no archive, or no entry of format 6 yet.
+    /// Whether the shard has no archive, or no lineage yet.
     pub fn is_empty(&self) -> bool {
         self.branches.is_empty()
     }

@@ -11,7 +11,7 @@ use crate::{
     snapshot::{Input, put_bytes, put_varint},
 };
 
-/// In place of a batch's log index, it precedes [`ChangeRun::lag_ms`] and [`ChangeRun::held_back`]. Since format 6.
+/// In place of a batch's log index, it precedes [`ChangeRun::lag_ms`] and [`ChangeRun::held_back`].
 const LAG_MARK: u64 = 0;
 
 /// All change records of consecutive log entries that have one scope.

@@ -8,9 +8,10 @@ use meridian_command::{
     Access, Args, EngineCommand, EngineCommand as C, Flags, Group, ReplyError,
     number::{Extended, parse_i64},
 };
+use meridian_topology::Feature;
 
-use super::{Admission, Admitted, Meter, REPLY_BYTES_MAX, price_list};
-use crate::{dispatch::is_local, keyspace::Reader, value::Amount};
+use super::{Admission, Admitted, Meter, REPLY_BYTES_MAX};
+use crate::{dispatch::is_local, keyspace::Reader, legacy, value::Amount};
 
 /// Base price of a command: dispatch and one key lookup.
 const COMMAND: usize = 50;
@@ -30,7 +31,7 @@ const SMALL_REPLY: usize = 1024;
 const ERROR_BYTES: usize = 1024;
 /// Fixed price of converting a reply to a Lua value, in addition to the price per byte.
 const SCRIPT_REPLY: usize = 40;
-/// From format 7 on, a reply to a script of more bytes costs at most [`LINE`] units for each of its lines, besides the copy.
+/// A reply to a script of more bytes costs at most [`LINE`] units for each of its lines, besides the copy.
 const LONG_SCRIPT_REPLY: usize = 4096;
 const LINE: usize = 25;
 
@@ -87,9 +88,10 @@ pub(crate) fn admit<'r>(
         }
     }
     let is_light = is_light(command);
-    match is_light {
-        true => meter.spend_reserve(of_arguments(command, args))?,
-        false => meter.spend(of_arguments(command, args))?,
+    if is_light {
+        meter.spend_reserve(of_arguments(command, args))?
+    } else {
+        meter.spend(of_arguments(command, args))?
     }
     if spec.flags.contains(Flags::BLOCKING) {
         // The timeout is the first argument or the last.
@@ -99,8 +101,8 @@ pub(crate) fn admit<'r>(
     if spec.flags.contains(Flags::DENYOOM) && spec.group != Group::Scripting {
         meter.grow(bytes_of(args) + args.len() * 8)?;
     }
-    if !meter.is_metering() {
-        return price_list::pay(meter, command, args, is_nested, reader).map(|()| Admitted(None));
+    if !meter.format().has(Feature::MeteredData) {
+        return legacy::price_list::pay(meter, command, args, is_nested, reader).map(|()| Admitted(None));
     }
     match spec.group {
         // The commands of a script are admitted one by one.
@@ -112,7 +114,7 @@ pub(crate) fn admit<'r>(
 }
 
 /// The absolute value of an integer argument; 0 if it is not an integer, which the handler will report.
-pub(super) fn number(arg: Option<&[u8]>) -> usize {
+pub(crate) fn number(arg: Option<&[u8]>) -> usize {
     arg.and_then(parse_i64).map_or(0, |number| usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX))
 }
 
@@ -122,7 +124,7 @@ pub(crate) fn whole(reader: &Reader<'_>, key: Option<&[u8]>) -> Amount {
 }
 
 /// Charges for parsing JSON values and paths. A parsed value takes far more memory than its text.
-pub(super) fn pay_json_arguments(meter: &Meter, args: Args<'_>) -> Result<(), ReplyError> {
+pub(crate) fn pay_json_arguments(meter: &Meter, args: Args<'_>) -> Result<(), ReplyError> {
     pay_json_texts(meter, args.iter().skip(1))
 }
 
@@ -243,7 +245,7 @@ pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
         return;
     }
     let mut units = of_reply(command, reply, is_kept);
-    if !is_kept && reply.len() > LONG_SCRIPT_REPLY && meter.stops() {
+    if !is_kept && reply.len() > LONG_SCRIPT_REPLY && meter.format().has(Feature::AtomicStops) {
         // The prices per byte are those of short elements. Long ones, such as the jobs of a queue, are only copied.
         units = units.min(memchr::memchr_iter(b'\n', reply).count() * LINE + reply.len() / 16);
     }
@@ -251,7 +253,7 @@ pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
     if is_kept {
         meter.replied.set(meter.replied.get().saturating_add(reply.len()));
     }
-    if command == C::Xreadgroup && !meter.is_metering() {
+    if command == C::Xreadgroup && !meter.format().has(Feature::MeteredData) {
         // Every entry that it returns becomes pending.
         meter.note_growth(reply.len());
     }

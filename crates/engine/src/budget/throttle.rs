@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use meridian_command::{
     EngineCommand, Flags,
-    wire::{Record as Call, without_key},
+    wire::{Record, without_key},
 };
 
 use super::cost::is_light;
@@ -60,13 +60,13 @@ pub(crate) struct Pause {
 }
 
 /// Whether a command still runs while its database is throttled, because it is cheap and adds no data.
-pub(crate) fn passes(call: &Call<'_>) -> bool {
+pub(crate) fn passes(call: &Record<'_>) -> bool {
     is_light(call.head.command) && !call.head.command.spec().flags.contains(Flags::DENYOOM)
 }
 
 /// Whether a command still runs while its database rests: it is cheap, or ends a transaction or a wait that has begun.
 /// No transaction begins, because cheap commands may add up to the work of a script.
-pub(crate) fn passes_rest(call: &Call<'_>) -> bool {
+pub(crate) fn passes_rest(call: &Record<'_>) -> bool {
     match without_key(call.clone()).head.command {
         EngineCommand::ExecuteAll | EngineCommand::TxPrepare => false,
         command => is_light(command) || command.spec().is_internal(),

@@ -18,7 +18,7 @@ use crate::{
 
 /// The version of a batch without a [`DataChange::Part`] or a [`DataChange::Catalog`], which all releases read.
 pub(super) const VERSION_WITHOUT_PARTS: u8 = 1;
-/// The version of the other batches. Since format 6.
+/// The version of the other batches.
 pub(super) const VERSION: u8 = 2;
 
 /// The kinds of records, with their fields. An expiry of 0 means none. Numbers are never reused.

@@ -268,7 +268,10 @@ impl FeedMerger {
             );
             stopped.push(queue);
         }
-        let Some(first) = stopped.first().filter(|_| served == SLOT_COUNT) else { return Ok(false) };
+        if served != SLOT_COUNT {
+            return Ok(false);
+        }
+        let Some(first) = stopped.first() else { return Ok(false) };
         self.feed.convert_records(first.batches[0].records().skip(first.merged).take(1).collect(), emit)?;
         for queue in stopped {
             (queue.merged, queue.stop) = (queue.merged + 1, None);

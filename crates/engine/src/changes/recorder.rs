@@ -20,7 +20,7 @@ use super::{
 use crate::{
     archive::ArchiveScope,
     budget::{Meter, tally},
-    keyspace::{Database, KeyLocation, Record},
+    keyspace::{Database, KeyLocation, StoredKey},
     rdb,
     real_time::RealTime,
     slot_move::put_runs,
@@ -246,7 +246,7 @@ impl Recorder {
     pub(crate) fn enter(&mut self, database: &Database, time_ms: u64) {
         if self.is_wanted {
             let time_ms = time_ms.max(database.stamp_floor_ms);
-            self.switch_to(database.id(), Stamp { time_ms, slot_version: database.home.changed });
+            self.switch_to(database.id(), Stamp { time_ms, slot_version: database.ownership.changed });
         }
     }
 
@@ -326,7 +326,7 @@ impl Recorder {
             return;
         }
         self.record_value(database, meter);
-        if self.is_on && !database.home.lacks(place.slot) {
+        if self.is_on && !database.ownership.lacks(place.slot) {
             let mut name = mem::take(&mut self.unrecorded.key);
             name.clear();
             name.extend_from_slice(key);
@@ -390,7 +390,10 @@ impl Recorder {
 
     /// Records the value or the deletion of the unrecorded key, if there is one.
     fn record_value(&mut self, database: &Database, meter: &Meter) {
-        let Some(place) = self.unrecorded.place.filter(|_| self.has_unrecorded()) else { return };
+        if !self.has_unrecorded() {
+            return;
+        }
+        let Some(place) = self.unrecorded.place else { return };
         let db_index = self.unrecorded.db_index;
         let key = mem::take(&mut self.unrecorded.key);
         self.unrecorded.writes = 0;
@@ -401,7 +404,7 @@ impl Recorder {
         self.unrecorded.key = key;
     }
 
-    fn put_record(&mut self, db_index: u8, record: &Record, meter: &Meter) {
+    fn put_record(&mut self, db_index: u8, record: &StoredKey, meter: &Meter) {
         let key = record.key();
         let value = record.value();
         let amount = value.whole_amount();
@@ -414,7 +417,9 @@ impl Recorder {
         if !self.fits(estimate) {
             return;
         }
-        if let Some(on_long) = meter.on_long().filter(|_| self.current.bytes.len() + estimate > LONG_BYTES) {
+        if let Some(on_long) = meter.on_long()
+            && self.current.bytes.len() + estimate > LONG_BYTES
+        {
             on_long();
         }
         let plain = || rdb::plain(value, 0).map_expiries(|at_ms| self.real_time.to_real(at_ms));

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     budget::Meter,
     dispatch::{Handler, handler},
-    keyspace::{DB_COUNT, Database, Key, Record, Store, Writer},
+    keyspace::{DB_COUNT, Database, Key, Store, StoredKey, Writer},
     random::Random,
     rdb::{self, Plain, RdbItem},
     value::StringForm,
@@ -183,10 +183,11 @@ impl Replay {
         let loaded = with_writer(&mut self.store, |writer| {
             writer.select(self.db_index);
             let key = writer.key(name);
-            match extends {
-                true => extend(writer, key, payload),
+            if extends {
+                extend(writer, key, payload)
+            } else {
                 // A time of 0 is due even on the scratch clock.
-                false => restore(writer, key, decode(payload)?, expires_at.map(|at_ms| at_ms.max(1))),
+                restore(writer, key, decode(payload)?, expires_at.map(|at_ms| at_ms.max(1)))
             }
         });
         loaded.map_err(|_| ReplayError::Value(name.clone()))
@@ -278,11 +279,11 @@ impl Replay {
         let keys = self.store.keyspaces().flat_map(move |(_, db_index, keyspace)| {
             // A repeated restore relies on this order. That of a table depends on its seed.
             let records = keyspace.tables().flat_map(|(_, table)| {
-                let mut records: Vec<&Record> = table.iter().map(|(_, record)| record).collect();
+                let mut records: Vec<&StoredKey> = table.iter().map(|(_, record)| record).collect();
                 records.sort_unstable_by(|one, other| one.key().cmp(other.key()));
                 records
             });
-            let is_live = move |record: &&Record| {
+            let is_live = move |record: &&StoredKey| {
                 record.expiry().is_none_or(|at_ms| at_ms > time_ms) && record.has_parts(time_ms)
             };
             let keys = records.filter(is_live).map(move |record| RdbItem::Key {
@@ -325,7 +326,7 @@ pub(crate) fn restore(
     expiry: Option<u64>,
 ) -> Result<(), ReplyError> {
     let value = rdb::restored(plain, 0, writer.settings()).map_err(|_| ReplyError::PAYLOAD)?;
-    writer.put(key, Record::new(key.bytes, value, expiry));
+    writer.put(key, StoredKey::new(key.bytes, value, expiry));
     Ok(())
 }
 

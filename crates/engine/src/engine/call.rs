@@ -1,7 +1,7 @@
 //! Executes one command: checks it, charges it, calls its handler, and frames its reply.
 
 use meridian_command::{
-    EngineCommand, Flags, Limit, Protocol, ReplyError, ReplyWriter, acl::ScriptReport, wire::Record as Call,
+    EngineCommand, Flags, Limit, Protocol, ReplyError, ReplyWriter, acl::ScriptReport, wire::Record,
 };
 use meridian_topology::Feature;
 
@@ -16,7 +16,7 @@ use crate::{
 
 /// Whether a command is rejected because memory is full and it may need more. Commands inside scripts and transactions
 /// are checked separately. Blocked clients are always served, as in Redis.
-pub(crate) fn refuses(writer: &Writer<'_>, call: &Call<'_>) -> bool {
+pub(crate) fn refuses(writer: &Writer<'_>, call: &Record<'_>) -> bool {
     writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM)
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn exceeds_quota(writer: &Writer<'_>, command: EngineCommand, args: &
 /// Executes one command of an entry. The command may block only if it has an `origin`.
 pub(super) fn execute(
     writer: &mut Writer<'_>,
-    call: &Call<'_>,
+    call: &Record<'_>,
     origin: Option<Origin>,
     replies: &mut Vec<u8>,
 ) {
@@ -71,7 +71,7 @@ pub(super) fn tell(report: &ScriptReport, start: usize, replies: &mut Vec<u8>) {
 
 /// Executes a command inside another (EXEC or a script), and appends its reply without a length prefix. The caller
 /// must have disabled blocking.
-pub(crate) fn nested(writer: &mut Writer<'_>, call: &Call<'_>, replies: &mut Vec<u8>) {
+pub(crate) fn nested(writer: &mut Writer<'_>, call: &Record<'_>, replies: &mut Vec<u8>) {
     let start = replies.len();
     writer.begin_call();
     framed(writer.meter(), call, replies, |reply| handle(writer, call, true, reply));
@@ -82,7 +82,7 @@ pub(crate) fn nested(writer: &mut Writer<'_>, call: &Call<'_>, replies: &mut Vec
 
 fn handle(
     writer: &mut Writer<'_>,
-    call: &Call<'_>,
+    call: &Record<'_>,
     is_nested: bool,
     reply: &mut ReplyWriter<'_>,
 ) -> Result<(), ReplyError> {
@@ -132,7 +132,7 @@ fn handle(
 #[inline]
 pub(crate) fn answer_read(
     reader: &mut Reader<'_>,
-    call: &Call<'_>,
+    call: &Record<'_>,
     is_nested: bool,
     replies: &mut Vec<u8>,
 ) -> bool {
@@ -156,7 +156,7 @@ pub(crate) fn answer_read(
 }
 
 /// Whether a command leaves the access times of its keys unchanged (`CLIENT NO-TOUCH`). TOUCH always updates them.
-fn untouched(call: &Call<'_>) -> bool {
+fn untouched(call: &Record<'_>) -> bool {
     call.manner.untouched && call.head.command != EngineCommand::Touch
 }
 
@@ -164,7 +164,7 @@ fn untouched(call: &Call<'_>) -> bool {
 #[inline]
 pub(super) fn framed(
     meter: &Meter,
-    call: &Call<'_>,
+    call: &Record<'_>,
     replies: &mut Vec<u8>,
     answer: impl FnOnce(&mut ReplyWriter<'_>) -> Result<(), ReplyError>,
 ) {
@@ -244,7 +244,7 @@ const NAME_WORDS_COUNT: usize = {
 
 /// Checks the database number and the arity, on which handlers rely. The proxy has checked them too, but a proxy can
 /// be wrong.
-fn check(call: &Call<'_>) -> Result<(), ReplyError> {
+fn check(call: &Record<'_>) -> Result<(), ReplyError> {
     if call.head.db_index >= DB_COUNT {
         return Err(ReplyError::DB_OUT_OF_RANGE);
     }

@@ -6,7 +6,7 @@
 
 use meridian_command::{
     EngineCommand, Group,
-    wire::{self, Record as Call, Records},
+    wire::{self, Record, Records},
 };
 use meridian_topology::DatabaseId;
 
@@ -14,7 +14,7 @@ use super::Engine;
 use crate::{
     budget::Meter,
     entry::Entry,
-    keyspace::{Reader, Record},
+    keyspace::{Reader, StoredKey},
     local::Local,
     random::Random,
     slot_move::empties,
@@ -82,7 +82,7 @@ fn most(local: Local, reader: &mut Reader<'_>, commands: &[u8]) -> ExpectedCost 
     calls.map(|call| effort(local, reader, &call)).max().unwrap_or(ExpectedCost::Short)
 }
 
-fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCost {
+fn effort(local: Local, reader: &mut Reader<'_>, call: &Record<'_>) -> ExpectedCost {
     let spec = call.head.command.spec();
     reader.select(call.head.db_index);
     let is_long = match call.head.command {
@@ -117,7 +117,7 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
             .args()
             .iter()
             .filter_map(|arg| reader.peek(arg))
-            .any(|record| Record::heap_size(record).bytes(local) > LONG_BYTES),
+            .any(|record| StoredKey::heap_size(record).bytes(local) > LONG_BYTES),
     };
     if is_long { ExpectedCost::Long } else { ExpectedCost::Short }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use meridian_topology::{DatabaseId, DatabaseMode, Feature, Slot, SlotRange, slot_of};
+use meridian_topology::{DatabaseId, DatabaseMode, Format, Slot, SlotRange, slot_of};
 
 use super::Engine;
 use crate::{
@@ -109,10 +109,10 @@ impl Engine {
         slots: &BTreeSet<Slot>,
         number: u64,
     ) -> Option<ExportHandle> {
-        let home = self.store.databases.get(&database.0).map(|database| &database.home);
-        let is_refused = home.is_some_and(|home| {
-            home.refusal(Feature::SlotOwnership.format(), slot_version, &[]).is_some()
-                || slots.iter().any(|slot| home.lacks(*slot))
+        let ownership = self.store.databases.get(&database.0).map(|database| &database.ownership);
+        let is_refused = ownership.is_some_and(|ownership| {
+            ownership.refusal(Format::NEWEST, slot_version, &[]).is_some()
+                || slots.iter().any(|slot| ownership.lacks(*slot))
         });
         // Other shards may have committed a prepared transaction.
         let is_partial = self.store.shared.transactions.has_writers(database.0);

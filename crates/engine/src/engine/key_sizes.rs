@@ -5,7 +5,7 @@ use meridian_topology::{DatabaseId, Slot, slot_of};
 
 use super::Engine;
 use crate::{
-    keyspace::{MovingBytes, Record},
+    keyspace::{MovingBytes, StoredKey},
     local::Local,
 };
 
@@ -86,13 +86,13 @@ impl Engine {
         self.store.moving_bytes()
     }
 
-    fn size_of(&self, id: u32, db_index: u8, record: &Record, bytes_min: usize) -> Option<KeySize> {
+    fn size_of(&self, id: u32, db_index: u8, record: &StoredKey, bytes_min: usize) -> Option<KeySize> {
         let bytes = record.heap_size().bytes(Local::of(&self.store));
         if bytes < bytes_min || record.key().len() > KEY_BYTES_MAX {
             return None;
         }
-        let home = &self.store.databases.get(&id)?.home;
-        (!home.lacks(slot_of(record.key()))).then(|| KeySize {
+        let ownership = &self.store.databases.get(&id)?.ownership;
+        (!ownership.lacks(slot_of(record.key()))).then(|| KeySize {
             database: DatabaseId(id),
             db_index,
             key: Bytes::copy_from_slice(record.key()),

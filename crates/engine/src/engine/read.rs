@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use meridian_command::wire::{self, Records, deferred};
-use meridian_topology::{DatabaseId, Feature, Format};
+use meridian_topology::{DatabaseId, Format};
 
 use super::{
     Engine,
@@ -16,7 +16,7 @@ use crate::{
     fence,
     keyspace::{Database, LocatedKeys, Reader, prefetch_keys},
     random::Random,
-    slot_move::Home,
+    slot_move::Ownership,
     trace,
 };
 
@@ -128,9 +128,10 @@ impl Engine {
     #[inline]
     fn prefetch_batch<'a>(&self, database: Option<&'a Database>, commands: &'a [u8]) -> LocatedKeys<'a> {
         // The lookup of a lone command has nothing to overlap with.
-        match wire::bytes_of_first(commands, 1) < commands.len() {
-            true => prefetch_keys(&self.store.shared.placing, keys_of(database, commands)),
-            false => LocatedKeys::new(),
+        if wire::bytes_of_first(commands, 1) < commands.len() {
+            prefetch_keys(&self.store.shared.placing, keys_of(database, commands))
+        } else {
+            LocatedKeys::new()
         }
     }
 
@@ -146,10 +147,10 @@ impl Engine {
         let random = Random::new(self.reads.fetch_add(1, Ordering::Relaxed));
         let id = database.0;
         let database = self.store.databases.get(&id);
-        let is_away = |home: &Home| {
-            !home.is_served() && redirect::is_bound(Feature::SlotOwnership.format(), id, home, commands)
+        let is_away = |ownership: &Ownership| {
+            !ownership.is_served() && redirect::is_bound(Format::NEWEST, id, ownership, commands)
         };
-        if database.is_some_and(|database| is_away(&database.home)) {
+        if database.is_some_and(|database| is_away(&database.ownership)) {
             return Err(ReadError::Moved);
         }
         let fence = database.map(|database| database.fence).unwrap_or_default();

@@ -4,7 +4,7 @@
 use meridian_command::{EngineCommand, wire};
 use meridian_topology::{DatabaseId, Feature, Format, ShardId, SlotOwner};
 
-use crate::{entry::SectionHead, slot_move::Home};
+use crate::{entry::SectionHead, slot_move::Ownership};
 
 /// First byte of a redirect. No reply to a client begins with it.
 const MARK: u8 = 3;
@@ -12,9 +12,9 @@ const MARK: u8 = 3;
 /// Whether commands must run on the shard that serves their database's slots, and so can be redirected. Other commands
 /// address this shard itself: its blocked clients, slot moves, fences, prepared transactions and settings. The shard's settings belong to the default
 /// database while that has slots here, and stay with the shard after it has moved away.
-pub(super) fn is_bound(format: Format, database: u32, home: &Home, commands: &[u8]) -> bool {
+pub(super) fn is_bound(format: Format, database: u32, ownership: &Ownership, commands: &[u8]) -> bool {
     use EngineCommand as C;
-    let has_settings = database == DatabaseId::DEFAULT.0 && home.is_gone();
+    let has_settings = database == DatabaseId::DEFAULT.0 && ownership.is_gone();
     let of_shard = |command: EngineCommand| match command {
         C::CancelWaiter | C::RenewWaiters | C::EndWaiters => true,
         C::SetFence | C::WorkLimit | C::Rest | C::TxOrder | C::Durability => true,
@@ -32,9 +32,14 @@ pub(super) fn is_bound(format: Format, database: u32, home: &Home, commands: &[u
 
 /// Where to redirect the commands of a section; `None` if they run here.
 #[inline]
-pub(super) fn target(format: Format, head: &SectionHead, home: &Home, commands: &[u8]) -> Option<SlotOwner> {
-    home.refusal(format, head.slot_version, commands)
-        .filter(|_| is_bound(format, head.database.0, home, commands))
+pub(super) fn target(
+    format: Format,
+    head: &SectionHead,
+    ownership: &Ownership,
+    commands: &[u8],
+) -> Option<SlotOwner> {
+    let refusal = ownership.refusal(format, head.slot_version, commands)?;
+    is_bound(format, head.database.0, ownership, commands).then_some(refusal)
 }
 
 /// Appends the redirect for one command, with its length prefix.

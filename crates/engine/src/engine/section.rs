@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_command::{
     EngineCommand, ReplyError,
-    wire::{self, FencePass, Record as Call, Records, Unreadable, deferred},
+    wire::{self, FencePass, Record, Records, Unreadable, deferred},
 };
 use meridian_topology::{DatabaseId, Feature, Format};
 use smallvec::SmallVec;
@@ -57,7 +57,7 @@ struct Account {
 impl Account {
     /// Whether the database's next command is deferred, after `entry_work` units of all databases in the entry.
     #[inline]
-    fn must_wait(&self, call: &Call<'_>, limits: &CommandLimits, pause: Pause, entry_work: u64) -> bool {
+    fn must_wait(&self, call: &Record<'_>, limits: &CommandLimits, pause: Pause, entry_work: u64) -> bool {
         let is_crowded = pause.is_throttled || entry_work > limits.work;
         self.spent.fills_batch(limits) || is_crowded && !passes(call) || pause.rests && !passes_rest(call)
     }
@@ -184,13 +184,14 @@ impl Engine {
         database.storage.log(commands.len());
         self.store.used.note(database);
         let limits = run.enter(database, shared);
-        let account = run.account(id);
         let may_defer = format.has(Feature::Budgets) && head.lane != 0;
         let mut defers = shared.throttle.holds_back(head) && may_defer;
         let pause = shared.throttle.pause_of(id);
+        let account = run.account(id);
         let account = &mut run.databases[account];
         let mut writer = Writer::new(database, shared, &run.random, &run.meter, self.time_ms);
-        let elsewhere = redirect::target(format, head, writer.home(), commands).filter(|_| !defers);
+        let elsewhere =
+            if defers { None } else { redirect::target(format, head, writer.ownership(), commands) };
         let mut observed = trace::begin(self.observer.as_deref(), &run.meter, head.database, true);
         let mut count = 0_u32;
         let mut reply_bytes = 0;
@@ -203,8 +204,7 @@ impl Engine {
             expect_key_of(&mut writer, &call, located);
             let unfenced = wire::unfenced(&call);
             let (pass, call) = unfenced.as_ref().map_or((None, &call), |(pass, call)| (Some(pass), call));
-            let origin =
-                Origin { session: head.session, sequence: head.first_sequence + u64::from(count - 1) };
+            let origin = origin_of(head, count);
             writer.done_by(origin);
             defers |= may_defer && elsewhere.is_none() && account.must_wait(call, &limits, pause, run.work);
             if defers {
@@ -236,7 +236,7 @@ impl Engine {
             account.spent.add(spent);
             run.work = run.work.saturating_add(spent.work);
         }
-        let progress = writer.home().progress();
+        let progress = writer.ownership().progress();
         writer.chain().add_number(progress << 2 | u64::from(defers) << 1 | u64::from(elsewhere.is_some()));
         if count != head.count {
             return Err(CorruptEntry::Malformed);
@@ -262,7 +262,7 @@ fn serve_woken(writer: &mut Writer<'_>, spent: &mut Spent, late: &mut Vec<LateRe
 #[inline]
 fn expect_key_of<'w, 'k: 'w>(
     writer: &mut Writer<'w>,
-    call: &Call<'_>,
+    call: &Record<'_>,
     located: &mut &[(&'k [u8], KeyLocation)],
 ) {
     while let [own @ (key, _), later @ ..] = *located
@@ -276,10 +276,16 @@ fn expect_key_of<'w, 'k: 'w>(
 /// Executes `RECEIVERS`. It is an input of the commands behind it, so it passes fences, and ends neither their claim nor their
 /// budget.
 #[cold]
-fn give_receivers(writer: &mut Writer<'_>, call: &Call<'_>, replies: &mut Vec<u8>) {
+fn give_receivers(writer: &mut Writer<'_>, call: &Record<'_>, replies: &mut Vec<u8>) {
     let meter = writer.meter();
     framed(meter, call, replies, |reply| scripting::run::receivers(writer, call.args(), reply));
     meter.take();
+}
+
+/// The origin of a section's command. The first has the `number` 1.
+#[inline]
+fn origin_of(head: &SectionHead, number: u32) -> Origin {
+    Origin { session: head.session, sequence: head.first_sequence + u64::from(number - 1) }
 }
 
 /// Gives the next command of an entry random numbers of its own.
@@ -325,7 +331,7 @@ fn defers_for_lock(writer: &mut Writer<'_>, head: &SectionHead, replies: &mut Ve
 
 /// The error for a command that the database's fence or its full memory keeps from running.
 #[inline]
-fn refusal(writer: &mut Writer<'_>, pass: Option<&FencePass>, call: &Call<'_>) -> Option<ReplyError> {
+fn refusal(writer: &mut Writer<'_>, pass: Option<&FencePass>, call: &Record<'_>) -> Option<ReplyError> {
     let token = pass.map(|pass| pass.token).filter(|token| !fence::writes_beside_clients(writer, *token));
     if let Some(error) = fence::refusal(writer.fence(), writer.format(), token, call) {
         exec::end_watches_of(writer, call);
@@ -342,7 +348,7 @@ fn refusal(writer: &mut Writer<'_>, pass: Option<&FencePass>, call: &Call<'_>) -
 fn execute_and_enforce(
     writer: &mut Writer<'_>,
     pass: Option<&FencePass>,
-    call: &Call<'_>,
+    call: &Record<'_>,
     origin: Option<Origin>,
     replies: &mut Vec<u8>,
     late: &mut Vec<LateReply>,
@@ -350,7 +356,9 @@ fn execute_and_enforce(
     let mode = writer.fence().mode;
     let reply_from = replies.len() + size_of::<u32>();
     execute(writer, call, origin, replies);
-    if let Some(key) = pass.and_then(|pass| pass.key).filter(|_| !writer.waits_for_lock()) {
+    if let Some(key) = pass.and_then(|pass| pass.key)
+        && !writer.waits_for_lock()
+    {
         writer.restore_progress().note(key, &replies[reply_from..]);
     }
     if writer.fence().mode != mode

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use meridian_command::{
     EngineCommand, ReplyError, ReplyWriter,
-    wire::{self, Record as Call, Records, Replies},
+    wire::{self, Record, Records, Replies},
 };
 use meridian_topology::{Feature, slot_of};
 
@@ -37,7 +37,7 @@ const HEAD_START_MS: u64 = 100;
 /// # Errors
 /// Fails if the database's blocked commands have no room for it.
 #[inline]
-pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+pub(super) fn park(writer: &mut Writer<'_>, call: &Record<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let waiters = &mut writer.key_watch().waiters;
     if let (Some(parking), Some(origin)) = (waiters.parking.take(), waiters.may_park) {
         writer.admit_waiter(call.args())?;
@@ -48,7 +48,7 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
 
 fn register(
     writer: &mut Writer<'_>,
-    call: &Call<'_>,
+    call: &Record<'_>,
     parking: Parking,
     origin: Origin,
     reply: &mut ReplyWriter<'_>,
@@ -72,9 +72,10 @@ fn register(
         }
         None => Bytes::copy_from_slice(call.bytes),
     };
-    let record = match format.has(Feature::WaiterRanks) {
-        true => Bytes::from(waiters.next_rank(now_ms).wrap(call.head, &record)),
-        false => record,
+    let record = if format.has(Feature::WaiterRanks) {
+        Bytes::from(waiters.next_rank(now_ms).wrap(call.head, &record))
+    } else {
+        record
     };
     let waiter = Waiter {
         database,
@@ -92,7 +93,9 @@ fn register(
     parked_reply(&waiter, parking.timeout_ms, &mut bytes);
     reply.raw(&bytes);
     waiters.park(waiter);
-    ready.iter().for_each(|key| waiters.touched(database, call.head.db_index, key));
+    for key in ready.iter() {
+        waiters.touched(database, call.head.db_index, key);
+    }
 }
 
 /// Serves the clients blocked on keys that the last command made ready. Returns whether there were such keys.
@@ -106,7 +109,7 @@ pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool 
 }
 
 fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
-    let is_metering = writer.meter().is_metering();
+    let format = writer.format();
     let now_ms = writer.time_ms();
     let mut work = 0;
     // The clients whose retry has failed. Until another is served, a retry for their other keys would fail too.
@@ -141,7 +144,7 @@ fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
                     is_held = true;
                 } else if writer.stalls(db_index, &key, Some(&record)) {
                     break;
-                } else if !is_metering || unserved.insert(number) {
+                } else if !format.has(Feature::MeteredData) || unserved.insert(number) {
                     known_type = None;
                     work += tally::copying(record.len());
                     if let Some(reply) = serve(writer, number, origin, &record) {
@@ -153,7 +156,7 @@ fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
             }
         }
     }
-    if is_metering {
+    if format.has(Feature::MeteredData) {
         writer.meter().note(work as u64);
     }
 }
@@ -180,7 +183,7 @@ pub(super) fn all(store: &mut Store, run: &mut EntryRun, time_ms: u64, late: &mu
         run.enter(database, &store.shared);
         ready(&mut Writer::new(database, &mut store.shared, &run.random, &run.meter, time_ms), late);
         let spent = run.meter.take();
-        if run.meter.is_metering() {
+        if run.meter.format().has(Feature::MeteredData) {
             // No command has asked for this work, so deferring commands would not limit it.
             let rest_ms = spent.work / WORK_PER_REST_MS;
             store.shared.key_watch.waiters.postpone(id, time_ms.saturating_add(rest_ms));
@@ -212,10 +215,10 @@ fn serve(writer: &mut Writer<'_>, number: u64, origin: Origin, record: &[u8]) ->
     let call = Records::new(record).next()?.ok()?;
     // Under an older format, a BLMOVE could stay blocked after its destination had moved to another shard.
     let format = writer.format();
-    let home = writer.home();
+    let ownership = writer.ownership();
     if format.has(Feature::SlotOwnership)
-        && home.lacks_some()
-        && call.keys().into_iter().any(|key| home.lacks(slot_of(key)))
+        && ownership.lacks_some()
+        && call.keys().into_iter().any(|key| ownership.lacks(slot_of(key)))
     {
         return None;
     }

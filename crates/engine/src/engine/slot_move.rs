@@ -1,14 +1,12 @@
 //! Answers leaders' queries about slot moves, and about the fences that move with slots.
 
 use bytes::Bytes;
-use meridian_topology::{DatabaseId, Feature, Fence, Slot, SlotOwner, SlotRange};
+use meridian_topology::{DatabaseId, Fence, Format, Slot, SlotOwner, SlotRange};
 
 use super::{Engine, redirect};
 use crate::{
     keyspace::DB_COUNT,
-    slot_move::{
-        CopyPosition, Home, HostingState, NoSuchSlotMove, SlotAssignment, SlotCopyError, SlotMoveChunk,
-    },
+    slot_move::{CopyPosition, HostingState, Ownership, SlotAssignment, SlotCopyError},
 };
 
 /// The state of a move according to the target shard's log.
@@ -40,7 +38,7 @@ pub enum SlotMoveStep {
 impl Engine {
     /// The current step of a database's move according to this shard's log; `None` if none is in progress.
     pub fn slot_move_step(&self, database: DatabaseId) -> Option<SlotMoveStep> {
-        match &self.store.databases.get(&database.0)?.home.standing {
+        match &self.store.databases.get(&database.0)?.ownership.standing {
             HostingState::Importing(_) => Some(SlotMoveStep::Importing),
             HostingState::Moving(_) => Some(SlotMoveStep::Moving),
             HostingState::Closed(_) => Some(SlotMoveStep::Closed),
@@ -51,26 +49,18 @@ impl Engine {
 
     /// The state of the move to this shard that has slot version `version`.
     pub fn arrival(&self, database: DatabaseId, version: u64) -> ImportState {
-        let Some(home) = self.store.databases.get(&database.0).map(|database| &database.home) else {
+        let Some(ownership) = self.store.databases.get(&database.0).map(|database| &database.ownership)
+        else {
             return ImportState::Unknown;
         };
-        match &home.standing {
+        match &ownership.standing {
             HostingState::Importing(importing) if importing.version == version => {
                 ImportState::Importing(importing.copy_position())
             }
-            _ if home.last < version => ImportState::Unknown,
-            _ if home.is_served() && home.changed >= version => ImportState::Arrived,
+            _ if ownership.last < version => ImportState::Unknown,
+            _ if ownership.is_served() && ownership.changed >= version => ImportState::Arrived,
             _ => ImportState::Refused,
         }
-    }
-
-    /// For tests of formats up to 6: an import's encoded position, the first change that it lacks, and whether only changes are left.
-    pub fn logged_import(&self, database: DatabaseId) -> Option<(Vec<u8>, u64, bool)> {
-        let HostingState::Importing(importing) = &self.store.databases.get(&database.0)?.home.standing else {
-            return None;
-        };
-        let crate::slot_move::ImportProgress::Logged(position) = &importing.progress else { return None };
-        Some((position.encode(), position.changes, importing.is_complete()))
     }
 
     /// Prepares this replica's copy of lent slots to go on after the chunk `received`, and forgets the chunks that the target has
@@ -108,24 +98,9 @@ impl Engine {
         self.store.copy_backlog(database.0, after)
     }
 
-    /// The next chunk of about `budget` bytes for a target of format 6, from its encoded `position`. Any replica may answer,
-    /// because changes that it has not applied yet will get numbers that are still to be read.
-    ///
-    /// # Errors
-    /// Fails if the shard is not, or is no longer, the source of this move.
-    pub fn slot_move_chunk(
-        &self,
-        database: DatabaseId,
-        version: u64,
-        position: &[u8],
-        budget: usize,
-    ) -> Result<SlotMoveChunk, NoSuchSlotMove> {
-        self.store.slot_move_chunk(database.0, version, position, budget)
-    }
-
     /// The slots that were closed for a cutover and are not dropped yet, with their database and target.
     pub fn closed(&self) -> impl Iterator<Item = (DatabaseId, SlotOwner, &[SlotRange])> {
-        self.store.moved().filter_map(|(id, database)| match &database.home.standing {
+        self.store.moved().filter_map(|(id, database)| match &database.ownership.standing {
             HostingState::Closed(change_log) => Some((DatabaseId(id), change_log.to, &change_log.runs[..])),
             _ => None,
         })
@@ -135,15 +110,15 @@ impl Engine {
     pub fn freeing(&self) -> impl Iterator<Item = DatabaseId> {
         let databases = self.store.moved();
         let freeing =
-            databases.filter(|(_, database)| matches!(database.home.standing, HostingState::Freeing(_)));
+            databases.filter(|(_, database)| matches!(database.ownership.standing, HostingState::Freeing(_)));
         freeing.map(|(id, _)| DatabaseId(id))
     }
 
-    /// The databases with stray keys, each with the slots that other shards serve. Before format 5, a proxy with a
-    /// stale map could write to such slots. A recovered shard has them if it has missed a move.
+    /// The databases with stray keys, each with the slots that other shards serve. Replayed entries may have written to
+    /// such slots. A recovered shard has them if it has missed a move.
     pub fn strays(&self) -> impl Iterator<Item = (DatabaseId, Vec<SlotRange>)> {
         self.store.moved().filter_map(|(id, database)| {
-            let away = Some(database.home.settled_away()).filter(|away| !away.is_empty())?;
+            let away = Some(database.ownership.settled_away()).filter(|away| !away.is_empty())?;
             let mut keyspaces = (0..DB_COUNT).filter_map(|db_index| database.keyspace(db_index));
             keyspaces.any(|keyspace| keyspace.keys_in(&away) > 0).then_some((DatabaseId(id), away))
         })
@@ -152,7 +127,7 @@ impl Engine {
     /// Whether a database has stray keys, also during a move.
     pub fn has_strays(&self) -> bool {
         self.store.moved().any(|(_, database)| {
-            let foreign = database.home.foreign();
+            let foreign = database.ownership.foreign();
             (0..DB_COUNT)
                 .filter_map(|db_index| database.keyspace(db_index))
                 .any(|keyspace| keyspace.keys_in(&foreign) > 0)
@@ -172,16 +147,16 @@ impl Engine {
         slot_version: u64,
         commands: &[u8],
     ) -> Option<SlotOwner> {
-        let home = &self.store.databases.get(&database.0)?.home;
-        home.refusal(Feature::SlotOwnership.format(), slot_version, commands)
-            .filter(|_| redirect::is_bound(Feature::SlotOwnership.format(), database.0, home, commands))
+        let ownership = &self.store.databases.get(&database.0)?.ownership;
+        let refusal = ownership.refusal(Format::NEWEST, slot_version, commands)?;
+        redirect::is_bound(Format::NEWEST, database.0, ownership, commands).then_some(refusal)
     }
 
     /// Whether this shard serves a database at this slot version or a later one. A lagging replica may not know yet
     /// that a database has moved here, and would treat it as empty.
     pub fn serves_since(&self, database: DatabaseId, version: u64) -> bool {
         match self.store.databases.get(&database.0) {
-            Some(database) => database.home.is_served() && database.home.changed.max(1) >= version,
+            Some(database) => database.ownership.is_served() && database.ownership.changed.max(1) >= version,
             None => version <= 1,
         }
     }
@@ -189,10 +164,10 @@ impl Engine {
     /// Whether this shard's log lacks a step of a move that has ended.
     pub fn is_behind(&self, database: DatabaseId, assigned: &SlotAssignment) -> bool {
         let Some(database) = self.store.databases.get(&database.0) else {
-            return Home::default().is_behind(assigned, false);
+            return Ownership::default().is_behind(assigned, false);
         };
         let mut keyspaces = (0..DB_COUNT).filter_map(|db_index| database.keyspace(db_index));
-        database.home.is_behind(assigned, keyspaces.any(|keyspace| keyspace.keys() > 0))
+        database.ownership.is_behind(assigned, keyspaces.any(|keyspace| keyspace.keys() > 0))
     }
 
     /// The fence that this shard enforces on a database.
@@ -204,7 +179,7 @@ impl Engine {
     /// to another shard, with an earlier fence.
     pub fn fence_of_slots(&self, database: DatabaseId, slots: &[SlotRange]) -> Option<Fence> {
         let known = self.store.databases.get(&database.0);
-        let absent = known.map(|database| database.home.absent()).unwrap_or_default();
+        let absent = known.map(|database| database.ownership.absent()).unwrap_or_default();
         let lacks_some = absent.iter().any(|(run, _)| slots.iter().any(|wanted| run.overlaps(wanted)));
         let fence = self.fence(database);
         // A fence refuses no commit, so it holds only once those of earlier transactions are over.
@@ -214,6 +189,6 @@ impl Engine {
 
     /// Whether this shard serves a slot of a database, according to its log.
     pub fn serves(&self, database: DatabaseId, slot: Slot) -> bool {
-        self.store.databases.get(&database.0).is_none_or(|database| !database.home.lacks(slot))
+        self.store.databases.get(&database.0).is_none_or(|database| !database.ownership.lacks(slot))
     }
 }

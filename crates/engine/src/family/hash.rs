@@ -22,8 +22,7 @@ fn exists(writer: &mut Writer<'_>, key: Key<'_>) -> Result<bool, ReplyError> {
     writer.collection::<Hash>(key).map(|hash| hash.is_some())
 }
 
-/// The number of fields by which a command that sets `fields` chooses the encoding in advance. Before format 6, it does
-/// not.
-fn expected_fields(writer: &Writer<'_>, fields: usize) -> usize {
+/// The number of elements by which a command that adds `fields` chooses the encoding in advance.
+pub(super) fn expected_fields(writer: &Writer<'_>, fields: usize) -> usize {
     if writer.format().has(Feature::MeteredData) { fields } else { 0 }
 }

@@ -9,7 +9,7 @@ pub(crate) mod selftest;
 use meridian_command::ReplyError;
 
 use crate::{
-    keyspace::{Key, Record, Writer},
+    keyspace::{Key, StoredKey, Writer},
     value::{
         StringForm,
         hyperloglog::{Fault, HyperLogLog},
@@ -39,6 +39,6 @@ fn read(writer: &mut Writer<'_>, key: Key<'_>) -> Result<Option<HyperLogLog>, Re
 
 /// Stores a HyperLogLog at a key, keeping the key's expiry.
 fn put(writer: &mut Writer<'_>, key: Key<'_>, log: &HyperLogLog) {
-    let expiry = writer.find(key).and_then(Record::expiry);
+    let expiry = writer.find(key).and_then(StoredKey::expiry);
     writer.put_string(key, log.bytes(), StringForm::Raw, expiry);
 }

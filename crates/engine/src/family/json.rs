@@ -95,7 +95,11 @@ fn find<'a>(reader: &Reader<'a>, key: &[u8], path: &Path) -> Result<PathMatches<
     let document = reader.collection::<Document>(key).map_err(other_type)?;
     let Some(document) = document else { return Ok(PathMatches::NoKey) };
     let values = select(reader.meter(), document, path)?;
-    Ok(if path.is_legacy() { PathMatches::First(values.first().cloned()) } else { PathMatches::All(values) })
+    Ok(if path.has_dot_syntax() {
+        PathMatches::First(values.first().cloned())
+    } else {
+        PathMatches::All(values)
+    })
 }
 
 /// Whether a path selects any value that satisfies `kind`. Fails if the key does not exist.
@@ -170,7 +174,7 @@ fn reply_with_changes<R>(
     reply: &mut ReplyWriter<'_>,
     mut write: impl FnMut(&mut ReplyWriter<'_>, R),
 ) -> Outcome {
-    if path.is_legacy() {
+    if path.has_dot_syntax() {
         let last = answers.into_iter().flatten().next_back();
         write(reply, last.ok_or_else(|| ReplyError::json_no_path_or(quoted, nothing))?);
         return Ok(());

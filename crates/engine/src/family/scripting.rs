@@ -13,4 +13,3 @@ pub(crate) mod run;
 pub(crate) mod script;
 mod slots;
 pub(crate) use slots::scan_pattern;
-mod work;

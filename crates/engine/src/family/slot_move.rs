@@ -9,15 +9,15 @@ use crate::{
     CorruptSnapshot,
     keyspace::{Reader, Writer},
     slot_move::{
-        ChangeLog, Home, HostingState, ImportPosition, ImportProgress, Importing, SlotHold, SlotMoveOrder,
-        SlotMoveTail, items,
+        ChangeLog, HostingState, ImportPosition, ImportProgress, Importing, Ownership, SlotHold,
+        SlotMoveOrder, SlotMoveTail, items,
     },
     snapshot::Input,
     transaction::DatabaseLocks,
 };
 
-/// Up to format 6, the cutover waits until at most this many bytes of changes are left, because no shard serves the slots while the
-/// target imports them.
+/// The cutover of a logged move waits until at most this many bytes of changes are left, because no shard serves the slots
+/// while the target imports them.
 const CLOSE_BYTES: usize = 1 << 20;
 
 /// The longest time for which a broadcast command can block slot moves without renewing its hold, in milliseconds.
@@ -50,28 +50,28 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         }
         SlotMoveOrder::TrackChanges { version, to, runs, have } => {
             check_runs(&runs)?;
-            lend(writer.format(), writer.home(), SlotOwner { shard: to, version }, runs, have)?;
+            lend(writer.format(), writer.ownership(), SlotOwner { shard: to, version }, runs, have)?;
         }
         SlotMoveOrder::Close { version, have } => return close(writer, version, have, reply),
         SlotMoveOrder::Reopen { version } => reopen(writer, version)?,
         SlotMoveOrder::Drop { version, keeps } => drop_slots(writer, version, keeps)?,
-        SlotMoveOrder::Sweep { runs } if !runs.is_empty() && runs == writer.home().settled_away() => {
-            writer.home().standing = HostingState::Freeing(runs);
+        SlotMoveOrder::Sweep { runs } if !runs.is_empty() && runs == writer.ownership().settled_away() => {
+            writer.ownership().standing = HostingState::Freeing(runs);
         }
         SlotMoveOrder::Sweep { .. } => return Err(CHANGED),
         SlotMoveOrder::Assign(assigned) => {
             let has_keys = writer.has_keys(&[all_slots()]);
-            if writer.home().is_behind(&assigned, has_keys) {
+            if writer.ownership().is_behind(&assigned, has_keys) {
                 // Such keys are older than any move that has brought their slots back.
                 writer.free_hidden(usize::MAX);
-                *writer.home() = Home::assigned(&assigned);
+                *writer.ownership() = Ownership::assigned(&assigned);
                 writer.end_waits_on_absent_slots();
             }
         }
         SlotMoveOrder::Suspend { version, to, runs } => {
             check_runs(&runs)?;
             writer.free_hidden(usize::MAX);
-            lend(writer.format(), writer.home(), SlotOwner { shard: to, version }, runs, 0)?;
+            lend(writer.format(), writer.ownership(), SlotOwner { shard: to, version }, runs, 0)?;
             close_slots(writer);
             writer.end_waits_on_absent_slots();
         }
@@ -92,9 +92,9 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 /// that it does not serve: the first slot, the last slot, the owning shard, and the version since which that shard
 /// owns it.
 pub(crate) fn where_slots(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let absent = reader.home().map(Home::absent).unwrap_or_default();
+    let absent = reader.ownership().map(Ownership::absent).unwrap_or_default();
     reply.array(1 + 4 * absent.iter().len());
-    reply.integer(reader.home().map_or(0, |home| home.changed).cast_signed());
+    reply.integer(reader.ownership().map_or(0, |ownership| ownership.changed).cast_signed());
     for (run, to) in absent.iter() {
         reply.integer(run.first.number().into());
         reply.integer(run.last.number().into());
@@ -113,18 +113,19 @@ pub(crate) fn hold(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         return Err(ReplyError::INTERNAL_MALFORMED);
     };
     let now_ms = writer.time_ms();
-    let home = writer.home();
+    let ownership = writer.ownership();
     if for_ms == 0 {
-        home.held.remove(&token);
-    } else if !home.is_served() || version < home.changed {
+        ownership.held.remove(&token);
+    } else if !ownership.is_served() || version < ownership.changed {
         return Err(CHANGED);
     } else {
         let until_ms = now_ms + for_ms.min(HELD_MS_MAX);
-        home.held.insert(token, SlotHold { until_ms, is_last: false });
+        ownership.held.insert(token, SlotHold { until_ms, is_last: false });
     }
-    match writer.fence().is_closed() {
-        true => reply.raw(HELD_WHILE_CLOSED),
-        false => reply.ok(),
+    if writer.fence().is_closed() {
+        reply.raw(HELD_WHILE_CLOSED)
+    } else {
+        reply.ok()
     }
     Ok(())
 }
@@ -139,46 +140,46 @@ fn check_runs(runs: &[SlotRange]) -> Outcome {
 
 /// Starts an import into a shard that has no slots of the database yet.
 fn expect(writer: &mut Writer<'_>, importing: Importing) -> Outcome {
-    let home = writer.home();
-    if home.knows(importing.version) {
+    let ownership = writer.ownership();
+    if ownership.knows(importing.version) {
         return Ok(());
     }
-    if home.is_served() && writer.has_keys(&[all_slots()]) {
+    if ownership.is_served() && writer.has_keys(&[all_slots()]) {
         return Err(SERVED);
     }
     writer.forget_database();
-    writer.home().standing = HostingState::Importing(Box::new(importing));
+    writer.ownership().standing = HostingState::Importing(Box::new(importing));
     Ok(())
 }
 
 /// Starts an import into a shard that already has other slots of the database, and keeps serving them.
 fn expect_more(writer: &mut Writer<'_>, importing: Importing) -> Outcome {
-    let home = writer.home();
-    if home.knows(importing.version) {
+    let ownership = writer.ownership();
+    if ownership.knows(importing.version) {
         return Ok(());
     }
-    if !matches!(home.standing, HostingState::Here | HostingState::Moving(_)) {
+    if !matches!(ownership.standing, HostingState::Here | HostingState::Moving(_)) {
         return Err(BUSY);
     }
     if writer.has_keys(&importing.runs) {
         return Err(SERVED);
     }
-    writer.home().standing = HostingState::Importing(Box::new(importing));
+    writer.ownership().standing = HostingState::Importing(Box::new(importing));
     Ok(())
 }
 
 /// Returns the state of the import with this version, or `None` if that move has already ended. Fails for an
 /// unknown move.
-fn comes(home: &Home, version: u64) -> Result<Option<&Importing>, ReplyError> {
-    match &home.standing {
+fn comes(ownership: &Ownership, version: u64) -> Result<Option<&Importing>, ReplyError> {
+    match &ownership.standing {
         HostingState::Importing(importing) if importing.version == version => Ok(Some(importing)),
-        _ if version <= home.last => Ok(None),
+        _ if version <= ownership.last => Ok(None),
         _ => Err(NO_SUCH_SLOT_MOVE),
     }
 }
 
 fn import(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
-    let position = comes(writer.home(), version)?.ok_or(NO_SUCH_SLOT_MOVE)?.copy_position();
+    let position = comes(writer.ownership(), version)?.ok_or(NO_SUCH_SLOT_MOVE)?.copy_position();
     let mut input = Input::new(chunk);
     if input.varint().map_err(malformed)? != position.sequence {
         return Err(NOT_NEXT);
@@ -188,7 +189,7 @@ fn import(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
 }
 
 fn take(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
-    let Some(importing) = comes(writer.home(), version)? else { return Ok(()) };
+    let Some(importing) = comes(writer.ownership(), version)? else { return Ok(()) };
     let mut input = Input::new(chunk);
     let ImportProgress::Logged(position) = &importing.progress else { return Err(NOT_NEXT) };
     if input.bytes().map_err(malformed)? != position.encode() {
@@ -203,14 +204,14 @@ fn take(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
         writer.take_catalog(input.bytes().map_err(malformed)?).map_err(malformed)?;
     }
     writer.take_over(items, 0)?;
-    if let HostingState::Importing(importing) = &mut writer.home().standing {
+    if let HostingState::Importing(importing) = &mut writer.ownership().standing {
         importing.progress = ImportProgress::Logged(next);
     }
     Ok(())
 }
 
 fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
-    let Some(importing) = comes(writer.home(), version)? else { return Ok(()) };
+    let Some(importing) = comes(writer.ownership(), version)? else { return Ok(()) };
     if !importing.is_complete() {
         return Err(INCOMPLETE);
     }
@@ -220,12 +221,12 @@ fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
     let rest = SlotMoveTail::read(rest).map_err(malformed)?;
     let items = items(&mut Input::new(rest.items)).map_err(malformed)?;
     writer.take_rest(&rest, items, joins).map_err(malformed)?;
-    let home = writer.home();
+    let ownership = writer.ownership();
     if joins {
-        home.away.clear(&runs);
-        (home.changed, home.last, home.standing) = (version, version, HostingState::Here);
+        ownership.away.clear(&runs);
+        (ownership.changed, ownership.last, ownership.standing) = (version, version, HostingState::Here);
     } else {
-        *home = Home::arrived(version, &runs);
+        *ownership = Ownership::arrived(version, &runs);
     }
     writer.record_opened(version, &runs);
     Ok(())
@@ -238,15 +239,15 @@ fn check_not_locked_whole(writer: &Writer<'_>) -> Outcome {
 }
 
 fn refuse(writer: &mut Writer<'_>, from: SlotOwner, runs: &[SlotRange]) -> Outcome {
-    let home = writer.home();
-    if from.version <= home.last {
+    let ownership = writer.ownership();
+    if from.version <= ownership.last {
         return Ok(());
     }
-    if home.is_served() && writer.has_keys(&[all_slots()]) {
+    if ownership.is_served() && writer.has_keys(&[all_slots()]) {
         return Err(SERVED);
     }
     writer.forget_database();
-    writer.home().go(from, runs);
+    writer.ownership().go(from, runs);
     Ok(())
 }
 
@@ -254,29 +255,35 @@ fn refuse(writer: &mut Writer<'_>, from: SlotOwner, runs: &[SlotRange]) -> Outco
 /// served.
 fn refuse_more(writer: &mut Writer<'_>, from: SlotOwner, runs: &[SlotRange]) -> Outcome {
     let always_redirects = writer.format().has(Feature::StaleSurvivors);
-    let home = writer.home();
-    if from.version <= home.last {
+    let ownership = writer.ownership();
+    if from.version <= ownership.last {
         return Ok(());
     }
-    home.last = from.version;
-    if let HostingState::Importing(importing) = &home.standing {
+    ownership.last = from.version;
+    if let HostingState::Importing(importing) = &ownership.standing {
         let runs = importing.runs.clone();
-        home.away.set(&runs, &from);
-        home.standing = HostingState::Freeing(runs);
+        ownership.away.set(&runs, &from);
+        ownership.standing = HostingState::Freeing(runs);
     } else if always_redirects && are_valid_ranges(runs) {
         // After a recovery, the source may redirect commands here although this log has never expected the slots.
-        home.away.set(runs, &from);
+        ownership.away.set(runs, &from);
     }
     Ok(())
 }
 
-fn lend(format: Format, home: &mut Home, to: SlotOwner, runs: Vec<SlotRange>, have: u64) -> Outcome {
-    match &mut home.standing {
+fn lend(
+    format: Format,
+    ownership: &mut Ownership,
+    to: SlotOwner,
+    runs: Vec<SlotRange>,
+    have: u64,
+) -> Outcome {
+    match &mut ownership.standing {
         HostingState::Moving(change_log) | HostingState::Closed(change_log) if change_log.to == to => {
             change_log.forget_before(have)
         }
-        HostingState::Here | HostingState::Moving(_) if to.version > home.last => {
-            home.standing = HostingState::Moving(Box::new(ChangeLog::in_format(format, to, runs)));
+        HostingState::Here | HostingState::Moving(_) if to.version > ownership.last => {
+            ownership.standing = HostingState::Moving(Box::new(ChangeLog::in_format(format, to, runs)));
         }
         HostingState::Freeing(_) => return Err(BUSY),
         _ => return Err(NO_SUCH_SLOT_MOVE),
@@ -287,10 +294,10 @@ fn lend(format: Format, home: &mut Home, to: SlotOwner, runs: Vec<SlotRange>, ha
 fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWriter<'_>) -> Outcome {
     let left = writer.bytes_left(have, CLOSE_BYTES);
     let now_ms = writer.time_ms();
-    let home = writer.home();
+    let ownership = writer.ownership();
     let is_source =
-        matches!(&home.standing, HostingState::Moving(change_log) if change_log.to.version == version);
-    if is_source && home.is_held(now_ms) {
+        matches!(&ownership.standing, HostingState::Moving(change_log) if change_log.to.version == version);
+    if is_source && ownership.is_held(now_ms) {
         return Err(HELD);
     }
     if is_source && left <= CLOSE_BYTES && !writer.drains_transactions() {
@@ -299,7 +306,7 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
     if is_source && left <= CLOSE_BYTES {
         close_slots(writer);
     }
-    match &writer.home().standing {
+    match &writer.ownership().standing {
         HostingState::Closed(change_log) if change_log.to.version == version => {
             reply.bulk(&writer.rest(have))
         }
@@ -313,15 +320,15 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
 
 /// Stops serving the slots that are moving away, if there are any.
 fn close_slots(writer: &mut Writer<'_>) {
-    let home = writer.home();
+    let ownership = writer.ownership();
     let mut closed = None;
-    home.standing = match std::mem::take(&mut home.standing) {
+    ownership.standing = match std::mem::take(&mut ownership.standing) {
         HostingState::Moving(change_log) => {
             let version = change_log.to.version;
             if !change_log.is_all() {
                 // Reject all commands planned before this version, even for the remaining slots: an earlier command of
                 // the same client may be redirected from now on, and must not be overtaken.
-                (home.since, home.changed) = (version, version);
+                (ownership.since, ownership.changed) = (version, version);
             }
             closed = Some((version, change_log.runs.clone()));
             HostingState::Closed(change_log)
@@ -336,29 +343,29 @@ fn close_slots(writer: &mut Writer<'_>) {
 fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
     check_not_locked_whole(writer)?;
     let now_ms = writer.time_ms();
-    let home = writer.home();
-    if home.is_held(now_ms) {
+    let ownership = writer.ownership();
+    if ownership.is_held(now_ms) {
         // Reopening changes the slots' version, so a broadcast command in flight would be rejected here and then
         // executed a second time on all other shards.
         return Err(HELD);
     }
     let mut reopened = None;
-    match &home.standing {
+    match &ownership.standing {
         HostingState::Closed(change_log) if change_log.to.version == version => {
             reopened = Some(change_log.runs.clone());
-            home.since = version;
-            home.standing = HostingState::Here;
+            ownership.since = version;
+            ownership.standing = HostingState::Here;
         }
         HostingState::Moving(change_log) if change_log.to.version == version => {
-            home.standing = HostingState::Here
+            ownership.standing = HostingState::Here
         }
-        _ if home.is_served() => {}
-        _ if version <= home.last => return Ok(()),
+        _ if ownership.is_served() => {}
+        _ if version <= ownership.last => return Ok(()),
         _ => return Err(NO_SUCH_SLOT_MOVE),
     }
     // Mark the move as ended, so that any of its steps still in flight are ignored.
-    home.last = home.last.max(version);
-    home.changed = home.changed.max(version);
+    ownership.last = ownership.last.max(version);
+    ownership.changed = ownership.changed.max(version);
     if let Some(runs) = reopened {
         writer.record_opened(version, &runs);
     }
@@ -367,24 +374,24 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
 
 fn drop_slots(writer: &mut Writer<'_>, version: u64, keeps: bool) -> Outcome {
     // Stray keys stay until the leader has saved them.
-    let foreign = writer.home().foreign();
+    let foreign = writer.ownership().foreign();
     let keeps = keeps || writer.format().has(Feature::StaleSurvivors) && writer.has_keys(&foreign);
-    let home = writer.home();
-    let (to, runs) = match &home.standing {
+    let ownership = writer.ownership();
+    let (to, runs) = match &ownership.standing {
         HostingState::Closed(change_log) if change_log.to.version == version => {
             (change_log.to, change_log.runs.clone())
         }
         HostingState::Gone(_) => return Ok(()),
-        _ if version <= home.last => return Ok(()),
+        _ if version <= ownership.last => return Ok(()),
         _ => return Err(NO_SUCH_SLOT_MOVE),
     };
     if keeps {
-        home.away.set(&runs, &to);
-        home.last = version;
-        home.standing = HostingState::Freeing(runs);
+        ownership.away.set(&runs, &to);
+        ownership.last = version;
+        ownership.standing = HostingState::Freeing(runs);
         return Ok(());
     }
     writer.forget_database();
-    writer.home().go(to, &runs);
+    writer.ownership().go(to, &runs);
     Ok(())
 }

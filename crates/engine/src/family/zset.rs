@@ -36,7 +36,7 @@ use crate::{
     value::{Collection, SortedSet},
 };
 
-/// Formats a score for a reply: in the shortest form, or with 17 digits in log entries before format 5.
+/// Formats a score for a reply.
 fn score_text(reply: &ReplyWriter<'_>, score: f64) -> String {
     tally::charge(10);
     if reply.format().has(Feature::ShortestDoubles) {

@@ -71,9 +71,10 @@ fn is_new_in_valkey_92(command: EngineCommand, args: &[&[u8]]) -> bool {
 
 /// Whether a server has a feature of this version of Redis, which Valkey may have added on its own.
 fn has(server: ServerVersion, redis: Version, valkey: Option<Version>) -> bool {
-    match server.is_valkey {
-        true => redis <= FORK || valkey.is_some_and(|since| since <= server.version),
-        false => redis <= server.version,
+    if server.is_valkey {
+        redis <= FORK || valkey.is_some_and(|since| since <= server.version)
+    } else {
+        redis <= server.version
     }
 }
 

@@ -47,7 +47,7 @@ fn place_for(page: &IdempotencyRecord, entry: [u8; 4]) -> Option<usize> {
     let known = entries(page);
     let wanted = u32::from_be_bytes(entry);
     let place = known.binary_search_by_key(&wanted, |one| u32::from_be_bytes(*one)).err();
-    place.filter(|_| known.len() < PAGE_ENTRIES)
+    if known.len() < PAGE_ENTRIES { place } else { None }
 }
 
 fn until_ms(period: u64) -> u64 {

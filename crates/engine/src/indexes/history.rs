@@ -15,7 +15,7 @@ use meridian_command::{
 
 use super::{Marks, Projection, view};
 use crate::{
-    keyspace::Record,
+    keyspace::StoredKey,
     local::Local,
     value::{Hash, json::Document},
 };
@@ -29,7 +29,7 @@ const VERSION_BYTES: usize = 256;
 #[derive(Clone, Debug)]
 pub struct Version {
     /// `None` if it is neither a hash nor a JSON document.
-    record: Option<Arc<Record>>,
+    record: Option<Arc<StoredKey>>,
     bytes: usize,
 }
 
@@ -38,7 +38,7 @@ impl Version {
         clippy::disallowed_methods,
         reason = "its size decides only when a query on this replica starts again"
     )]
-    pub(super) fn of(record: Option<&Record>) -> Version {
+    pub(super) fn of(record: Option<&StoredKey>) -> Version {
         let record = record.filter(|record| record.is::<Hash>() || record.is::<Document>());
         let bytes = record.map_or(0, |record| record.heap_size().bytes(Local::unobservable()));
         Version { record: record.map(|record| Arc::new(record.duplicate())), bytes }

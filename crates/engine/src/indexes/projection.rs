@@ -9,7 +9,7 @@ use meridian_command::{
 
 use crate::{
     budget::{Meter, cost::pay_json_texts},
-    keyspace::Record,
+    keyspace::StoredKey,
     value::{
         Hash,
         json::{Document, Json, Layout, path::Path},
@@ -162,7 +162,7 @@ impl Projection {
     /// Copies the columns as of `at_ms`, within the limits of `meter`. `None` for a key of another type.
     pub(super) fn copy(
         &self,
-        record: &Record,
+        record: &StoredKey,
         at_ms: u64,
         meter: &Meter,
     ) -> Option<Result<Vec<Datum>, ReplyError>> {

@@ -11,7 +11,7 @@ use meridian_topology::{DatabaseId, Format, Slot, SlotRange};
 use super::{DocumentPin, IndexedDatabase, Marks, PinKind, PinLost, Projection, Version};
 use crate::{
     budget::{CommandLimits, Meter},
-    keyspace::{Database, Keyspace, Record, Store},
+    keyspace::{Database, Keyspace, Store, StoredKey},
 };
 
 /// Units of work to look up a key.
@@ -87,7 +87,7 @@ impl<'e> DocumentView<'e> {
         self.keyspace().map_or(0, Keyspace::keys)
     }
 
-    fn stored(&self, key: &[u8]) -> Option<&'e Record> {
+    fn stored(&self, key: &[u8]) -> Option<&'e StoredKey> {
         self.database?.stored(0, self.store.shared.placing.of(key), key)
     }
 
@@ -171,7 +171,7 @@ impl<'e> DocumentView<'e> {
 
 pub(super) fn copy_of(
     key: &[u8],
-    record: Option<&Record>,
+    record: Option<&StoredKey>,
     projection: &Projection,
     at_ms: u64,
     meter: &Meter,

@@ -1,9 +1,9 @@
 //! Decides which blocked clients a log entry may serve, and remembers the keys on which it has served none.
 //!
-//! An element that is handed to a client of a dead process is lost. From format 6 on, every entry therefore names the
-//! sessions that their proxies have *claimed* at the leader. A client of another session is *suspended*: it takes
-//! nothing, and neither do the clients behind it in a key's queue. The key is *held* until an entry names that session
-//! or the session has no blocked clients left.
+//! An element that is handed to a client of a dead process is lost. Every entry therefore names the sessions that their
+//! proxies have *claimed* at the leader. A client of another session is *suspended*: it takes nothing, and neither do the
+//! clients behind it in a key's queue. The key is *held* until an entry names that session or the session has no blocked
+//! clients left.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Defines a blocked client's position in a key's queue, which it keeps when it has to block again on another shard.
 //!
-//! A shard gives the proxy a command record to resend if the shard forgets the client. From format 5 on, that record
-//! contains the rank. It is encoded as a command with an empty idempotency key, which no client can supply, so that
-//! proxies of all versions can find the keys in it.
+//! A shard gives the proxy a command record to resend if the shard forgets the client. That record contains the rank. It
+//! is encoded as a command with an empty idempotency key, which no client can supply, so that proxies of all versions can
+//! find the keys in it.
 
 use meridian_command::{
     EngineCommand,

@@ -402,8 +402,7 @@ impl Waiters {
         }
     }
 
-    /// Removes the blocked clients that wait for a matching key. From format 5 on, the destination of a `BLMOVE`
-    /// counts too.
+    /// Removes the blocked clients that wait for a matching key. The destination of a `BLMOVE` counts too.
     pub(crate) fn end_some(&mut self, format: Format, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
         let concerned = self.known.iter().filter(|(_, waiter)| {
             waiter.database == database

@@ -38,7 +38,7 @@ pub(crate) struct Watch {
 pub(crate) struct Watched {
     moment: u64,
     names: Names<Watch>,
-    /// For each database that has had a watch in the last [`WATCH_MS_MAX`]. Since format 7.
+    /// For each database that has had a watch in the last [`WATCH_MS_MAX`].
     recent: BTreeMap<u32, RecentChanges>,
 }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_command::settings::{Settings, eviction::Order};
 
-use super::Record;
+use super::StoredKey;
 use crate::local::Local;
 
 /// The initial LFU counter of a new key, so that it is not evicted first.
@@ -53,12 +53,12 @@ impl Access {
 
     /// Records an access to a key.
     #[inline]
-    pub(crate) fn touch(&self, record: &Record, now_ms: u64) {
+    pub(crate) fn touch(&self, record: &StoredKey, now_ms: u64) {
         record.set_used(if self.counts { self.counted(record.used(), now_ms) } else { seconds(now_ms) });
     }
 
     /// Records the insertion of a key. A record that has been accessed before keeps its LFU counter.
-    pub(crate) fn put_in(&self, record: &Record, now_ms: u64) {
+    pub(crate) fn put_in(&self, record: &StoredKey, now_ms: u64) {
         if self.counts && record.used() == 0 {
             record.set_used(count_bits(NEW_KEY_USES, now_ms));
         } else {
@@ -67,24 +67,24 @@ impl Access {
     }
 
     /// A key's idle time in seconds; `None` under LFU.
-    pub(crate) fn idle_s(&self, _: Local, record: &Record, now_ms: u64) -> Option<u32> {
+    pub(crate) fn idle_s(&self, _: Local, record: &StoredKey, now_ms: u64) -> Option<u32> {
         (!self.counts).then(|| seconds(now_ms).wrapping_sub(record.used()) & MASK)
     }
 
     /// A key's LFU counter after decay; `None` under LRU.
-    pub(crate) fn frequency(&self, _: Local, record: &Record, now_ms: u64) -> Option<u8> {
+    pub(crate) fn frequency(&self, _: Local, record: &StoredKey, now_ms: u64) -> Option<u8> {
         self.counts.then(|| self.decayed(record.used(), now_ms))
     }
 
     /// Sets a key's idle time in seconds. Does nothing under LFU.
-    pub(crate) fn set_idle(&self, record: &Record, idle_s: u64, now_ms: u64) {
+    pub(crate) fn set_idle(&self, record: &StoredKey, idle_s: u64, now_ms: u64) {
         if !self.counts {
             record.set_used(((now_ms / 1000).saturating_sub(idle_s)) as u32 & MASK);
         }
     }
 
     /// Sets a key's LFU counter. Does nothing under LRU.
-    pub(crate) fn set_frequency(&self, record: &Record, frequency: u8, now_ms: u64) {
+    pub(crate) fn set_frequency(&self, record: &StoredKey, frequency: u8, now_ms: u64) {
         if self.counts {
             record.set_used(count_bits(frequency, now_ms));
         }
@@ -151,8 +151,8 @@ mod tests {
         access
     }
 
-    fn record() -> Record {
-        Record::string(b"key", b"", StringForm::Auto, None)
+    fn record() -> StoredKey {
+        StoredKey::string(b"key", b"", StringForm::Auto, None)
     }
 
     #[test]

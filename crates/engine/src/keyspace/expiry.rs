@@ -18,7 +18,7 @@ use std::{
 
 use meridian_topology::Slot;
 
-use super::{Record, place::KeyLocation};
+use super::{StoredKey, place::KeyLocation};
 use crate::budget::tally;
 
 /// Selects the index of keys that expire as a whole, and their time in [`Dues`].
@@ -29,7 +29,7 @@ pub(crate) const PARTS: usize = 1;
 /// A record's expiry times: that of the whole key, and that of its first expiring part.
 pub(crate) type Dues = [Option<u64>; 2];
 
-pub(super) fn dues(record: &Record) -> Dues {
+pub(super) fn dues(record: &StoredKey) -> Dues {
     [record.expiry(), record.part_due()]
 }
 
@@ -273,7 +273,7 @@ mod tests {
                     }
                     1 => {
                         index.swap(database, 0, 1);
-                        model.iter_mut().for_each(|due| due.db_index ^= u8::from(due.database == database));
+                        for due in model.iter_mut() { due.db_index ^= u8::from(due.database == database); }
                     }
                     2 if suspended.insert(database) => index.suspend(database),
                     3 if suspended.remove(&database) => index.resume(database),

@@ -166,7 +166,7 @@ impl Database {
 
     /// The `notify-keyspace-events` flags that apply to the database on this shard.
     pub(crate) fn events(&self, shard: &EngineSettings) -> i64 {
-        if !self.home.is_served() {
+        if !self.ownership.is_served() {
             // The shard that serves the database publishes its events.
             0
         } else if self.id == 0 {

@@ -8,7 +8,7 @@ use std::hint::black_box;
 
 use smallvec::SmallVec;
 
-use super::{KeyLocation, Keyspace, Placing, Record, table::Table};
+use super::{KeyLocation, Keyspace, Placing, StoredKey, table::Table};
 
 /// Maximum number of keys prefetched per batch. More might evict each other from the L2 cache.
 const KEYS: usize = 1024;
@@ -40,10 +40,10 @@ pub(super) fn look_at<'a>(places: impl Iterator<Item = (&'a Keyspace, KeyLocatio
     let tables: SmallVec<(&Table, u32), 16> = places.filter_map(table).collect();
     // Each pass reads only memory whose address the previous pass has loaded.
     for (table, hash) in &tables {
-        black_box(table.near(*hash).map(Record::hash));
+        black_box(table.near(*hash).map(StoredKey::hash));
     }
     // After a collision, the key's record is not the one in its home bucket.
-    let records: SmallVec<&Record, 16> =
+    let records: SmallVec<&StoredKey, 16> =
         tables.iter().filter_map(|(table, hash)| table.first_with(*hash)).collect();
     for record in &records {
         black_box(record.look_at_allocation());

@@ -20,8 +20,8 @@ use meridian_script::ScriptLog;
 use meridian_topology::{DatabaseId, Feature, Format, Slot, SlotRange, have_slot};
 
 use super::{
-    Access, Database, KeyLocation, Keyspace, OwnSettings, Placing, Position, Record, ScratchStore,
-    StoreContext, Table, prefetch_keys,
+    Access, Database, KeyLocation, Keyspace, OwnSettings, Placing, Position, ScratchStore, StoreContext,
+    StoredKey, Table, prefetch_keys,
 };
 use crate::{
     budget::{Meter, tally},
@@ -32,7 +32,7 @@ use crate::{
     running::RunningScripts,
     scripts::DatabaseScripts,
     settings::EngineSettings,
-    slot_move::Home,
+    slot_move::Ownership,
     value::{Collection, ValueRef},
 };
 
@@ -113,8 +113,8 @@ impl<'a> Reader<'a> {
     }
 
     /// The database's slot move state, if the shard's log has ever mentioned the database.
-    pub(crate) fn home(&self) -> Option<&Home> {
-        self.database.map(|database| &database.home)
+    pub(crate) fn ownership(&self) -> Option<&Ownership> {
+        self.database.map(|database| &database.ownership)
     }
 
     /// The state of a server that the database follows.
@@ -253,8 +253,10 @@ impl<'a> Reader<'a> {
     }
 
     fn charge_for_strays(&self) {
-        if let Some(home) = self.home().filter(|_| self.visibility.has(Feature::StaleSurvivors)) {
-            tally::charge(STRAY_SEARCH * home.away.iter().len());
+        if let Some(ownership) = self.ownership()
+            && self.visibility.has(Feature::StaleSurvivors)
+        {
+            tally::charge(STRAY_SEARCH * ownership.away.iter().len());
         }
     }
 
@@ -274,7 +276,7 @@ impl<'a> Reader<'a> {
 
     /// Whether a record was unexpired at the last entry. If it, or a part of it, has expired since, this flags the
     /// read as needing a tick.
-    pub(crate) fn is_visible(&self, record: &Record) -> bool {
+    pub(crate) fn is_visible(&self, record: &StoredKey) -> bool {
         if let Some(at_ms) = record.part_due()
             && at_ms <= self.now_ms
         {
@@ -307,13 +309,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Looks up a key without recording an access, a hit or a miss.
-    pub(crate) fn peek(&self, key: &[u8]) -> Option<&'a Record> {
+    pub(crate) fn peek(&self, key: &[u8]) -> Option<&'a StoredKey> {
         let (table, position) = self.position(key)?;
         Some(table.at(position)).filter(|record| self.is_visible(record))
     }
 
     /// A key of a numbered database, even an expired one.
-    pub(crate) fn stored(&self, db_index: u8, key: &[u8]) -> Option<&'a Record> {
+    pub(crate) fn stored(&self, db_index: u8, key: &[u8]) -> Option<&'a StoredKey> {
         self.database?.stored(db_index, self.shared.placing.of(key), key)
     }
 
@@ -371,7 +373,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Looks up a key, and records the access and the hit or miss.
-    pub(crate) fn find(&self, key: &[u8]) -> Option<&'a Record> {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<&'a StoredKey> {
         let found = self.position(key).map(|(table, position)| table.at(position));
         let Some(record) = found.filter(|record| self.is_visible(record)) else {
             self.count_lookup(false);
@@ -386,7 +388,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Looks up a key and counts the hit or miss, but does not record an access.
-    pub(crate) fn look(&self, key: &[u8]) -> Option<&'a Record> {
+    pub(crate) fn look(&self, key: &[u8]) -> Option<&'a StoredKey> {
         let found = self.peek(key);
         self.count_lookup(found.is_some());
         if found.is_none() {
@@ -445,7 +447,7 @@ impl<'a> Reader<'a> {
 
     /// A key's string value; `WRONGTYPE` if it holds another type.
     pub(crate) fn string(&self, key: &[u8]) -> Result<Option<&'a [u8]>, ReplyError> {
-        match self.find(key).map(Record::value) {
+        match self.find(key).map(StoredKey::value) {
             None => Ok(None),
             Some(ValueRef::Str { bytes, .. }) => Ok(Some(bytes)),
             Some(_) => Err(ReplyError::WRONG_TYPE),
@@ -531,10 +533,10 @@ impl<'a> Reader<'a> {
         }
         let records = self.tables_from(Slot::default()).flat_map(|(_, table)| table.iter());
         let mut records = records.map(|(_, record)| record);
-        records.find(|record| self.is_visible(record)).map(Record::key)
+        records.find(|record| self.is_visible(record)).map(StoredKey::key)
     }
 
-    fn draw(&self, table: &'a Table, rank: usize) -> Option<&'a Record> {
+    fn draw(&self, table: &'a Table, rank: usize) -> Option<&'a StoredKey> {
         if table.len() <= RANK_WALK_MAX {
             return table.iter().nth(rank).map(|(_, record)| record);
         }

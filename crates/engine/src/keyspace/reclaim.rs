@@ -8,13 +8,12 @@ use meridian_topology::DatabaseId;
 use smallvec::SmallVec;
 
 use super::{
-    Counts, Database, Due, KEYS, Keyspace, PARTS, Position, Record, Store, StoreContext, dues,
-    prefetch::look_at,
+    Counts, Database, Due, KEYS, Keyspace, PARTS, Position, Store, StoreContext, StoredKey,
+    before_change::Cause, dues, prefetch::look_at,
 };
 use crate::{
     budget::tally,
     effect::{Effect, EventClass, KeyAt},
-    slot_move::Change,
     value::ValueRef,
 };
 
@@ -29,7 +28,7 @@ impl Store {
                 && self
                     .databases
                     .get(&due.database)
-                    .is_some_and(|database| database.home.follows_source(due.place.slot))
+                    .is_some_and(|database| database.ownership.follows_source(due.place.slot))
     }
 
     /// Reclaims data that has expired by `now_ms`: at most about `budget` keys and parts of values in total. A held
@@ -76,13 +75,13 @@ pub(super) fn drop_due(
     now_ms: u64,
     parts_max: usize,
 ) -> usize {
-    if shared.changes.is_on() && database.home.lacks(due.place.slot) {
+    if shared.changes.is_on() && database.ownership.lacks(due.place.slot) {
         shared.changes.pause();
         let done = drop_due(database, shared, kind, due, now_ms, parts_max);
         shared.changes.resume();
         return done;
     }
-    if !database.home.is_dormant(due.place.slot, shared.format) {
+    if !database.ownership.is_dormant(due.place.slot, shared.format) {
         return take_due(database, shared, kind, due, now_ms, parts_max);
     }
     let expired = database.counts.expired;
@@ -106,18 +105,13 @@ fn take_due(
     shared.expiries[kind].remove(due);
     shared.note_writer(due.database);
     shared.effects.want_events(database.events(&shared.settings));
-    let Database { keyspaces, counts, home, .. } = database;
+    if database.keyspace(db_index).is_some() {
+        shared.before_change(database, db_index, place, Cause::Expiry { kind, at_ms });
+    }
+    let Database { keyspaces, counts, .. } = database;
     let Some(keyspace) = keyspaces.get_mut(usize::from(db_index)).and_then(Option::as_deref_mut) else {
         return 0;
     };
-    if shared.trial.is_none() {
-        home.note(|| Change::of(db_index, place));
-        shared.chain.add_change(db_index, place);
-        shared.versions.note(place);
-    }
-    if !shared.walks.is_empty() {
-        shared.walks.before_write(due.database, db_index, place, keyspace.table(place.slot));
-    }
     let mut done = 0;
     loop {
         let found = keyspace.table(place.slot).and_then(|table| {
@@ -125,11 +119,6 @@ fn take_due(
             table.locate(place.hash, record.key()).ok()
         });
         let Some(position) = found else { return done };
-        if shared.trial.is_none()
-            && let Some(record) = keyspace.table(place.slot).map(|table| table.at(position))
-        {
-            shared.catalogs.before_write(due.database, db_index, record.key(), || Some(record));
-        }
         if kind == KEYS {
             drop_key(keyspace, shared, due, position);
             counts.expired += 1;
@@ -188,13 +177,16 @@ fn drop_parts(
         tally::aside(|| if is_listed { expired_parts(record, now_ms, parts_max) } else { Vec::new() });
     let names = names.iter().map(Vec::as_slice);
     if shared.changes.is_on() {
-        tally::aside(|| match stays {
-            true => shared.changes.commands(due.db_index, record.key(), |form| {
-                if names.len() > 0 {
-                    form.command(removal).args(names.clone());
-                }
-            }),
-            false => shared.changes.delete(due.db_index, record.key()),
+        tally::aside(|| {
+            if stays {
+                shared.changes.commands(due.db_index, record.key(), |form| {
+                    if names.len() > 0 {
+                        form.command(removal).args(names.clone());
+                    }
+                })
+            } else {
+                shared.changes.delete(due.db_index, record.key())
+            }
         });
     }
     let (parts, empty, expired) = if stays {
@@ -229,13 +221,13 @@ fn drop_parts(
 }
 
 /// The names of the parts that [`drop_parts`] is about to remove.
-fn expired_parts(record: &Record, now_ms: u64, parts_max: usize) -> Vec<Vec<u8>> {
+fn expired_parts(record: &StoredKey, now_ms: u64, parts_max: usize) -> Vec<Vec<u8>> {
     let value = record.value();
     let expired = value.expiring_parts().into_iter().flat_map(|parts| parts.expired(now_ms));
     expired.take(parts_max).map(|name| name.to_vec()).collect()
 }
 
 /// Number of parts in a value, whether or not they have expired.
-fn stored_parts(record: &Record) -> usize {
+fn stored_parts(record: &StoredKey) -> usize {
     record.value().expiring_parts().map_or(0, |parts| parts.len(0))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_topology::slot_of;
 
-use super::{Database, Record, Store, StoreContext, Writer};
+use super::{Database, Store, StoreContext, StoredKey, Writer};
 use crate::{
     budget::Meter,
     idempotency::{IdempotencyKey, IdempotencyRecord},
@@ -63,7 +63,7 @@ impl ScratchStore {
     }
 
     /// Adds a key, unless the store has it already.
-    pub(crate) fn load(&mut self, db_index: u8, record: Record, time_ms: u64) {
+    pub(crate) fn load(&mut self, db_index: u8, record: StoredKey, time_ms: u64) {
         self.store.restore(self.id, db_index, slot_of(record.key()), time_ms, record);
     }
 
@@ -75,9 +75,10 @@ impl ScratchStore {
     pub(crate) fn writer<'a>(&'a mut self, random: &'a Random, meter: &'a Meter, time_ms: u64) -> Writer<'a> {
         let ShardTime { now_ms, real_time } = self.time;
         // A program runs at the latest time of its shards, and another may have a larger lead.
-        self.store.shared.real_time = match time_ms > now_ms.saturating_add(RealTime::TOLERANCE_MS) {
-            true => RealTime::of(time_ms, real_time.to_real(now_ms)),
-            false => real_time,
+        self.store.shared.real_time = if time_ms > now_ms.saturating_add(RealTime::TOLERANCE_MS) {
+            RealTime::of(time_ms, real_time.to_real(now_ms))
+        } else {
+            real_time
         };
         let database = self.store.databases.entry(self.id).or_insert_with(|| Database::new(self.id));
         Writer::new(database, &mut self.store.shared, random, meter, time_ms)

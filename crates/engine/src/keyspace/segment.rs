@@ -7,7 +7,7 @@
 //!
 //! Invariants: there is no vacant bucket between a record's home and the record, and hashes never decrease.
 
-use super::record::Record;
+use super::stored_key::StoredKey;
 use crate::search::first_from;
 
 /// An open-addressing table of records, ordered by hash.
@@ -15,7 +15,7 @@ use crate::search::first_from;
 /// It may be a part of a table, whose hashes then all begin with the same *prefix* bits.
 #[derive(Debug, Default)]
 pub(crate) struct Segment {
-    entries: Vec<Record>,
+    entries: Vec<StoredKey>,
     /// The number of prefix bits, and above [`PREFIX_FIELD_BITS`] that of home buckets. The remaining buckets take the
     /// collisions that overflow the end.
     shape: u32,
@@ -28,7 +28,7 @@ const PREFIX_FIELD_BITS: u32 = 5;
 impl Clone for Segment {
     fn clone(&self) -> Self {
         Segment {
-            entries: self.entries.iter().map(Record::duplicate).collect(),
+            entries: self.entries.iter().map(StoredKey::duplicate).collect(),
             shape: self.shape,
             len: self.len,
         }
@@ -78,7 +78,7 @@ impl Segment {
 
     /// Bytes on the heap, excluding the records' own allocations.
     pub(super) fn heap_size(&self) -> usize {
-        self.entries.capacity() * size_of::<Record>()
+        self.entries.capacity() * size_of::<StoredKey>()
     }
 
     fn home(&self, hash: u32) -> usize {
@@ -88,7 +88,7 @@ impl Segment {
     /// The first bucket at or after the home of `hash` that is vacant or has a hash that is not smaller.
     fn lower_bound(&self, hash: u32) -> usize {
         // Every record after a vacant bucket also has its home after it.
-        let is_reached = |entry: &Record| entry.hash() >= hash || entry.hash() == Record::VACANT;
+        let is_reached = |entry: &StoredKey| entry.hash() >= hash || entry.hash() == StoredKey::VACANT;
         first_from(self.home(hash), |at| self.entries.get(at).is_none_or(is_reached))
     }
 
@@ -112,28 +112,28 @@ impl Segment {
     }
 
     /// The record in the home bucket of `hash`, where a lookup starts.
-    pub(super) fn near(&self, hash: u32) -> Option<&Record> {
+    pub(super) fn near(&self, hash: u32) -> Option<&StoredKey> {
         self.entries.get(self.home(hash))
     }
 
     /// The first record with this hash.
-    pub(super) fn first_with(&self, hash: u32) -> Option<&Record> {
+    pub(super) fn first_with(&self, hash: u32) -> Option<&StoredKey> {
         self.entries.get(self.lower_bound(hash)).filter(|entry| entry.hash() == hash)
     }
 
     /// The record at a position that [`Segment::locate`] found.
-    pub(super) fn at(&self, position: usize) -> &Record {
+    pub(super) fn at(&self, position: usize) -> &StoredKey {
         &self.entries[position]
     }
 
     /// The record at a position that [`Segment::locate`] found. Its key must not be changed.
-    pub(super) fn at_mut(&mut self, position: usize) -> &mut Record {
+    pub(super) fn at_mut(&mut self, position: usize) -> &mut StoredKey {
         &mut self.entries[position]
     }
 
     /// Inserts a record whose key [`Segment::locate`] did not find, at the `position` that it returned. The record's
     /// hash must be set.
-    pub(super) fn insert(&mut self, position: usize, record: Record) {
+    pub(super) fn insert(&mut self, position: usize, record: StoredKey) {
         let mut position = position;
         if self.len() >= load_limit(self.entries.len()) {
             self.resize(places_for(self.len() + 1));
@@ -141,10 +141,10 @@ impl Segment {
                 Ok(position) | Err(position) => position,
             };
         }
-        let vacant = (position..self.entries.len()).find(|at| self.entries[*at].hash() == Record::VACANT);
+        let vacant = (position..self.entries.len()).find(|at| self.entries[*at].hash() == StoredKey::VACANT);
         let vacant = vacant.unwrap_or_else(|| {
             self.entries.reserve_exact(2);
-            self.entries.push(Record::vacant());
+            self.entries.push(StoredKey::vacant());
             self.entries.len() - 1
         });
         self.entries[position..=vacant].rotate_right(1);
@@ -153,11 +153,11 @@ impl Segment {
     }
 
     /// Removes the record at a position.
-    pub(super) fn remove(&mut self, position: usize) -> Record {
-        let removed = std::mem::replace(&mut self.entries[position], Record::vacant());
+    pub(super) fn remove(&mut self, position: usize) -> StoredKey {
+        let removed = std::mem::replace(&mut self.entries[position], StoredKey::vacant());
         let mut end = position + 1;
         while let Some(entry) = self.entries.get(end) {
-            if entry.hash() == Record::VACANT || self.home(entry.hash()) >= end {
+            if entry.hash() == StoredKey::VACANT || self.home(entry.hash()) >= end {
                 break;
             }
             end += 1;
@@ -178,45 +178,45 @@ impl Segment {
         self.shape = homes << PREFIX_FIELD_BITS | self.prefix_bits();
         self.entries.reserve_exact(places);
         for entry in old {
-            if entry.hash() != Record::VACANT {
+            if entry.hash() != StoredKey::VACANT {
                 let home = self.home(entry.hash());
                 while self.entries.len() < home {
-                    self.entries.push(Record::vacant());
+                    self.entries.push(StoredKey::vacant());
                 }
                 self.entries.push(entry);
             }
         }
         while self.entries.len() < places {
-            self.entries.push(Record::vacant());
+            self.entries.push(StoredKey::vacant());
         }
     }
 
     /// Inserts a record that sorts after all others.
-    pub(super) fn push(&mut self, record: Record) {
+    pub(super) fn push(&mut self, record: StoredKey) {
         let position = self.locate(record.hash(), record.key()).unwrap_or_else(|position| position);
         self.insert(position, record);
     }
 
     /// All records in order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
-        self.entries.iter().filter(|entry| entry.hash() != Record::VACANT)
+    pub(super) fn iter(&self) -> impl Iterator<Item = &StoredKey> {
+        self.entries.iter().filter(|entry| entry.hash() != StoredKey::VACANT)
     }
 
     /// All records in order.
-    pub(super) fn into_records(self) -> impl Iterator<Item = Record> {
-        self.entries.into_iter().filter(|entry| entry.hash() != Record::VACANT)
+    pub(super) fn into_records(self) -> impl Iterator<Item = StoredKey> {
+        self.entries.into_iter().filter(|entry| entry.hash() != StoredKey::VACANT)
     }
 
     /// The records whose hash is at least `hash`, in order.
-    pub(super) fn iter_from(&self, hash: u32) -> impl Iterator<Item = &Record> {
+    pub(super) fn iter_from(&self, hash: u32) -> impl Iterator<Item = &StoredKey> {
         let start = self.home(hash).min(self.entries.len());
         self.entries[start..]
             .iter()
-            .filter(move |entry| entry.hash() != Record::VACANT && entry.hash() >= hash)
+            .filter(move |entry| entry.hash() != StoredKey::VACANT && entry.hash() >= hash)
     }
 
     /// The records with exactly this hash. There is rarely more than one.
-    pub(super) fn iter_equal(&self, hash: u32) -> impl Iterator<Item = &Record> {
+    pub(super) fn iter_equal(&self, hash: u32) -> impl Iterator<Item = &StoredKey> {
         let start = self.lower_bound(hash);
         self.entries.get(start..).unwrap_or_default().iter().take_while(move |entry| entry.hash() == hash)
     }
@@ -231,8 +231,8 @@ mod tests {
     use super::*;
     use crate::value::{StringForm, ValueRef};
 
-    fn record(hash: u32, key: &[u8]) -> Record {
-        let mut record = Record::string(key, key, StringForm::Auto, None);
+    fn record(hash: u32, key: &[u8]) -> StoredKey {
+        let mut record = StoredKey::string(key, key, StringForm::Auto, None);
         record.set_hash(hash);
         record
     }
@@ -241,12 +241,12 @@ mod tests {
         let mut last = 0;
         let mut count = 0;
         for (at, entry) in table.entries.iter().enumerate() {
-            if entry.hash() == Record::VACANT {
+            if entry.hash() == StoredKey::VACANT {
                 continue;
             }
             let home = table.home(entry.hash());
             assert!(home <= at && entry.hash() >= last);
-            assert!(table.entries[home..at].iter().all(|between| between.hash() != Record::VACANT));
+            assert!(table.entries[home..at].iter().all(|between| between.hash() != StoredKey::VACANT));
             last = entry.hash();
             count += 1;
         }

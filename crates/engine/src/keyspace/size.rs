@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_topology::{DatabaseId, SIZED_SLOTS, SLOT_COUNT, ShardId, bytes_in};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{DB_COUNT, Database, Fill, Keyspace, Record, Store, StoreContext};
+use super::{DB_COUNT, Database, Fill, Keyspace, Store, StoreContext, StoredKey};
 use crate::{local::Local, scripts::DatabaseScripts, slot_move::HostingState};
 
 /// The size of one or more databases.
@@ -67,7 +67,7 @@ pub struct MovingBytes {
 fn run_bytes(database: &Database, bytes: usize, local: Local) -> Vec<u64> {
     let mut runs = vec![0_u64; usize::from(SLOT_COUNT / SIZED_SLOTS)];
     for (at, keys, record_bytes) in database.keyspaces().flat_map(|(_, keyspace)| keyspace.run_sizes()) {
-        runs[at] += (record_bytes.bytes(local) + keys * size_of::<Record>()) as u64;
+        runs[at] += (record_bytes.bytes(local) + keys * size_of::<StoredKey>()) as u64;
     }
     let factor = bytes as f64 / runs.iter().sum::<u64>().max(1) as f64;
     runs.into_iter().map(|run| (run as f64 * factor) as u64).collect()
@@ -87,12 +87,12 @@ pub(crate) struct Sizes {
 
 impl Sizes {
     fn note_move(&mut self, database: &Database, size: Size, local: Local) {
-        let Some((version, slots)) = database.home.in_transit() else {
+        let Some((version, slots)) = database.ownership.in_transit() else {
             self.moving.remove(&database.id);
             return;
         };
         let bytes = bytes_in(&run_bytes(database, size.bytes, local), slots);
-        let from = match &database.home.standing {
+        let from = match &database.ownership.standing {
             HostingState::Importing(importing) => Some(importing.from),
             _ => None,
         };
@@ -131,7 +131,7 @@ impl Store {
             let size = Size::of(database, &self.shared, local);
             let old = self.sizes.databases.insert(id, size).unwrap_or_default();
             self.sizes.total.replace(old, size);
-            if !database.home.is_pristine() {
+            if !database.ownership.is_pristine() {
                 self.sizes.moved.insert(id);
                 self.sizes.note_move(database, size, local);
             }
@@ -231,7 +231,7 @@ impl Store {
     pub(crate) fn served_keys(&self) -> usize {
         let unserved = self.moved().map(|(id, database)| {
             let held = self.sizes.databases.get(&id).map_or(0, |size| size.keys);
-            if database.home.is_served() { held - self.served_size(id).keys } else { held }
+            if database.ownership.is_served() { held - self.served_size(id).keys } else { held }
         });
         self.sizes.total.keys - unserved.sum::<usize>()
     }

@@ -6,14 +6,14 @@
 
 use meridian_topology::CopyOnWrite;
 
-use super::{record::Record, segment::Segment};
+use super::{segment::Segment, stored_key::StoredKey};
 use crate::{budget::tally, value::SharedDeque};
 
 /// The keys of one slot, ordered by hash. A table that `IS_CLONED` is split early, so that a clone shares most of it.
 #[derive(Debug)]
 pub(crate) enum Table<const IS_CLONED: bool = false> {
     /// One key, stored inline.
-    Single(Record),
+    Single(StoredKey),
     One(Segment),
     Split(Box<Split>),
 }
@@ -132,7 +132,7 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
     }
 
     /// The record at which a lookup of `hash` starts. It may have a different hash.
-    pub(crate) fn near(&self, hash: u32) -> Option<&Record> {
+    pub(crate) fn near(&self, hash: u32) -> Option<&StoredKey> {
         match self {
             Table::Single(record) => Some(record),
             Table::One(segment) => segment.near(hash),
@@ -141,7 +141,7 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
     }
 
     /// The first record with this hash, found without reading a key.
-    pub(crate) fn first_with(&self, hash: u32) -> Option<&Record> {
+    pub(crate) fn first_with(&self, hash: u32) -> Option<&StoredKey> {
         match self {
             Table::Single(record) => Some(record).filter(|record| record.hash() == hash),
             Table::One(segment) => segment.first_with(hash),
@@ -151,7 +151,7 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
 
     /// The record at a position.
     #[inline]
-    pub(crate) fn at(&self, position: Position) -> &Record {
+    pub(crate) fn at(&self, position: Position) -> &StoredKey {
         match self {
             Table::Single(record) => record,
             Table::One(segment) => segment.at(position.at as usize),
@@ -160,7 +160,7 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
     }
 
     /// The record at a position. Its key must not be changed.
-    pub(crate) fn at_mut(&mut self, position: Position) -> &mut Record {
+    pub(crate) fn at_mut(&mut self, position: Position) -> &mut StoredKey {
         match self {
             Table::Single(record) => record,
             Table::One(segment) => segment.at_mut(position.at as usize),
@@ -170,7 +170,7 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
 
     /// Inserts a record whose key [`Table::locate`] did not find, at the `position` that it returned. The record's
     /// hash must be set.
-    pub(crate) fn insert(&mut self, position: Position, record: Record) {
+    pub(crate) fn insert(&mut self, position: Position, record: StoredKey) {
         match self {
             Table::One(segment) if segment.is_empty() => *self = Table::Single(record),
             Table::Single(_) => {
@@ -202,7 +202,7 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
     }
 
     /// Removes the record at a position.
-    pub(crate) fn remove(&mut self, position: Position) -> Record {
+    pub(crate) fn remove(&mut self, position: Position) -> StoredKey {
         match self {
             Table::Single(_) => match std::mem::take(self) {
                 Table::Single(record) => record,
@@ -233,12 +233,12 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
     }
 
     /// All keys in order, with their hashes.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &Record)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &StoredKey)> {
         self.iter_from(0)
     }
 
     /// The keys whose hash is at least `hash`, in order. Each is charged as it is visited.
-    pub(crate) fn iter_from(&self, hash: u32) -> impl Iterator<Item = (u32, &Record)> {
+    pub(crate) fn iter_from(&self, hash: u32) -> impl Iterator<Item = (u32, &StoredKey)> {
         let (single, one, parts) = match self {
             Table::Single(record) => (Some(record), None, None),
             Table::One(segment) => (None, Some(segment), None),
@@ -257,7 +257,7 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
     }
 
     /// The keys with exactly this hash. There is rarely more than one.
-    pub(crate) fn iter_equal(&self, hash: u32) -> impl Iterator<Item = &Record> {
+    pub(crate) fn iter_equal(&self, hash: u32) -> impl Iterator<Item = &StoredKey> {
         let (single, one, part) = match self {
             Table::Single(record) => (Some(record), None, None),
             Table::One(segment) => (None, Some(segment), None),
@@ -297,7 +297,7 @@ mod tests {
         let mut sorted = keys.clone();
         sorted.sort_unstable();
         for (hash, key) in &keys {
-            let mut record = Record::string(key, b"", StringForm::Auto, None);
+            let mut record = StoredKey::string(key, b"", StringForm::Auto, None);
             record.set_hash(*hash);
             let position = table.locate(*hash, key).unwrap_err();
             table.insert(position, record);

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use super::{Database, KeyLocation, Keyspace, Position, Record, dues};
+use super::{Database, KeyLocation, Keyspace, Position, StoredKey, dues};
 use crate::{lazy_free::LazyFree, value::StringShape};
 
 #[derive(Debug)]
@@ -16,7 +16,7 @@ enum Original {
         db_index: u8,
         place: KeyLocation,
         key: Box<[u8]>,
-        record: Option<Record>,
+        record: Option<StoredKey>,
     },
     /// A numbered database that was flushed.
     Keyspace {
@@ -57,7 +57,7 @@ impl UndoLog {
         db_index: u8,
         place: KeyLocation,
         key: &[u8],
-        stand_in: impl FnOnce(&Record) -> Record,
+        stand_in: impl FnOnce(&StoredKey) -> StoredKey,
     ) {
         let replaced = &mut self.replaced[usize::from(db_index)];
         if replaced.contains(key) {
@@ -140,7 +140,9 @@ impl UndoLog {
                         }
                         (Err(_), None) => None,
                     };
-                    tried.into_iter().for_each(|record| lazy_free.add(record));
+                    for record in tried.into_iter() {
+                        lazy_free.add(record);
+                    }
                 }
                 Original::Keyspace { db_index, keyspace } => {
                     database.keyspaces[usize::from(db_index)] = keyspace
@@ -153,7 +155,7 @@ impl UndoLog {
 }
 
 impl Keyspace {
-    fn record_mut(&mut self, place: KeyLocation, key: &[u8]) -> Option<&mut Record> {
+    fn record_mut(&mut self, place: KeyLocation, key: &[u8]) -> Option<&mut StoredKey> {
         let table = self.table_mut(place.slot)?;
         let position = table.locate(place.hash, key).ok()?;
         Some(table.at_mut(position))
@@ -176,7 +178,7 @@ impl Keyspace {
     }
 
     /// Replaces a record with another of the same key, and returns it.
-    fn exchange(&mut self, place: KeyLocation, position: Position, mut new: Record) -> Option<Record> {
+    fn exchange(&mut self, place: KeyLocation, position: Position, mut new: StoredKey) -> Option<StoredKey> {
         new.set_hash(place.hash);
         let size = new.heap_size();
         let new_dues = dues(&new);

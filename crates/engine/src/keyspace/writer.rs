@@ -6,11 +6,15 @@
 
 mod catalog;
 mod changes;
+mod events;
 mod follow;
 mod key_watch;
+mod limits;
 mod locks;
 mod receivers;
 mod replacing;
+mod settings;
+mod shard;
 mod slot_move;
 mod trial;
 
@@ -21,13 +25,11 @@ use meridian_topology::{DatabaseId, Feature, Format};
 pub(super) use trial::Trial;
 
 use super::{
-    Access, Database, Due, Dues, Fill, KEYS, KeyLocation, Keyspace, OwnSettings, PARTS, Placing, Position,
-    Reader, Record, StoreContext, dues, reclaim::drop_due,
+    Access, Database, Due, Dues, Fill, KEYS, KeyLocation, Keyspace, PARTS, Placing, Position, Reader,
+    StoreContext, StoredKey, before_change::Cause, dues, reclaim::drop_due,
 };
 use crate::{
-    archive::ArchiveOrder,
     budget::{Meter, tally},
-    chain::Chain,
     effect::{Effect, EventClass, KeyAt},
     idempotency::IdempotencyRecords,
     random::Random,
@@ -35,7 +37,6 @@ use crate::{
     settings::EngineSettings,
     slot_move::Change,
     value::{Amount, Collection, StringForm, ValueRef, Variant, stream::Stream},
-    verdict::Verdict,
 };
 
 /// The size of a keyspace without keys.
@@ -196,51 +197,6 @@ impl<'a> Writer<'a> {
         self.meter
     }
 
-    /// The replicated settings.
-    pub(crate) fn settings(&self) -> &EngineSettings {
-        &self.shared.settings
-    }
-
-    /// Like [`Writer::settings`], but mutable.
-    pub(crate) fn settings_mut(&mut self) -> &mut EngineSettings {
-        &mut self.shared.settings
-    }
-
-    /// Updates the derived state after the settings have changed.
-    pub(crate) fn follow_settings(&mut self) {
-        self.shared.follow_settings();
-        self.access = Arc::clone(&self.shared.access);
-    }
-
-    /// The database's own settings; `None` for the default database.
-    pub(crate) fn own_settings(&self) -> Option<OwnSettings> {
-        (self.database.id != DatabaseId::DEFAULT.0).then(|| self.database.own_settings().unwrap_or_default())
-    }
-
-    /// Replaces the database's own settings, with immediate effect.
-    pub(crate) fn set_own(&mut self, own: OwnSettings) {
-        self.database.set_own(own, &self.shared.settings);
-        self.shared.effects.want_events(own.notify_keyspace_events);
-        self.access = Arc::clone(self.database.access.as_ref().unwrap_or(&self.shared.access));
-    }
-
-    /// Sets the database's own limit of work, from the next section on. With 0, the shard's settings apply.
-    pub(crate) fn set_max_work(&mut self, units: u64) {
-        self.database.max_work = units;
-    }
-
-    /// Adds a reader's effects, such as key miss events, to those of the entry.
-    pub(crate) fn note_misses(&mut self, misses: Vec<Effect>) {
-        for miss in misses {
-            self.shared.effects.add(miss);
-        }
-    }
-
-    /// Removes and returns the effects so far.
-    pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
-        self.shared.effects.take()
-    }
-
     /// Runs `read` with a reader, and collects its key miss events.
     pub(crate) fn reading<R>(&mut self, read: impl FnOnce(&Reader<'_>) -> R) -> R {
         let reader = self.reader();
@@ -248,18 +204,6 @@ impl<'a> Writer<'a> {
         let misses = reader.take_misses();
         self.note_misses(misses);
         outcome
-    }
-
-    /// Raises the `keymiss` event for a key.
-    pub(crate) fn missed(&mut self, key: Key<'_>) {
-        self.event(EventClass::Missed, "keymiss", key);
-    }
-
-    /// Raises the `keymiss` event if the key does not exist.
-    pub(crate) fn tell_if_missing(&mut self, key: Key<'_>) {
-        if self.shared.effects.wants_event(EventClass::Missed) && !self.exists(key) {
-            self.missed(key);
-        }
     }
 
     /// A reader of the same numbered database.
@@ -290,13 +234,13 @@ impl<'a> Writer<'a> {
     }
 
     /// Looks up a key and records the access. An expired key is reclaimed.
-    pub(crate) fn find(&mut self, key: Key<'_>) -> Option<&Record> {
+    pub(crate) fn find(&mut self, key: Key<'_>) -> Option<&StoredKey> {
         let position = self.position(key)?;
         self.used_at(key, position)
     }
 
     /// The record at a key's position. Records the access.
-    fn used_at(&mut self, key: Key<'_>, position: Position) -> Option<&Record> {
+    fn used_at(&mut self, key: Key<'_>, position: Position) -> Option<&StoredKey> {
         let table = self.database.keyspace(self.db_index)?.table(key.place.slot)?;
         let record = table.at(position);
         if self.uses.count(key.place) {
@@ -312,7 +256,7 @@ impl<'a> Writer<'a> {
 
     /// A key's string value; `WRONGTYPE` if it holds another type.
     pub(crate) fn string(&mut self, key: Key<'_>) -> Result<Option<&[u8]>, ReplyError> {
-        match self.find(key).map(Record::value) {
+        match self.find(key).map(StoredKey::value) {
             None => Ok(None),
             Some(ValueRef::Str { bytes, .. }) => Ok(Some(bytes)),
             Some(_) => Err(ReplyError::WRONG_TYPE),
@@ -346,14 +290,14 @@ impl<'a> Writer<'a> {
     /// `removed` gives their amount, and is called only for a collection that would not fit as a whole.
     ///
     /// # Errors
-    /// Fails if they may not fit. Before format 6, it never fails.
+    /// Fails if they may not fit.
     pub(crate) fn check_room<T: Collection>(
         &mut self,
         key: Key<'_>,
         room: usize,
         removed: impl FnOnce(&T) -> Amount,
     ) -> Result<(), ReplyError> {
-        if self.meter.is_metering()
+        if self.meter.format().has(Feature::MeteredData)
             && self.exists(key)
             && let Some(record) = self.database.stored(self.db_index, key.place, key.bytes)
             && let Some(collection) = record.collection::<T>()
@@ -472,31 +416,11 @@ impl<'a> Writer<'a> {
             }
             return;
         }
-        let record = Record::new(key.bytes, value.into_value(), expiry);
+        let record = StoredKey::new(key.bytes, value.into_value(), expiry);
         if let Some(used) = used {
             record.set_used(used);
         }
         self.insert(key, record, used.is_some());
-    }
-
-    /// Raises a keyspace event. Every handler that changes data must raise the events that Redis would.
-    pub(crate) fn event(&mut self, class: EventClass, name: &'static str, key: Key<'_>) {
-        self.event_of(class, name, key, []);
-    }
-
-    /// Like [`Writer::event`], for an event that concerns these fields or members.
-    #[inline]
-    pub(crate) fn event_of<'s>(
-        &mut self,
-        class: EventClass,
-        name: &'static str,
-        key: Key<'_>,
-        subkeys: impl IntoIterator<Item = &'s [u8]>,
-    ) {
-        let database = DatabaseId(self.database.id);
-        let db_index = self.db_index;
-        let at = || KeyAt { database, db_index, key: key.bytes.into() };
-        self.shared.effects.event_of(class, name, at, subkeys);
     }
 
     /// Sets a key to a string, replacing any previous value.
@@ -508,7 +432,7 @@ impl<'a> Writer<'a> {
         let keyspace = self.database.keyspace_or_new(self.db_index);
         let old = match position {
             Err(position) => {
-                let record = Record::string(key.bytes, value, form, expiry);
+                let record = StoredKey::string(key.bytes, value, form, expiry);
                 self.access.put_in(&record, now_ms);
                 keyspace.put(key.place, position, record);
                 self.event(EventClass::New, "new", key);
@@ -530,32 +454,32 @@ impl<'a> Writer<'a> {
                 let grown = record.heap_size();
                 keyspace.resized(key.place.slot, size, grown);
                 keyspace.dues_changed(old, [expiry, None]);
-                keyspace.reader_changed(old_reader, super::record::OldestReader::Any);
+                keyspace.reader_changed(old_reader, super::stored_key::OldestReader::Any);
                 old
             }
         };
         self.reindex(key.place, old, [expiry, None]);
-        if self.is_recording() && !self.database.home.lacks(key.place.slot) {
+        if self.is_recording() && !self.database.ownership.lacks(key.place.slot) {
             self.shared.changes.string(self.db_index, key.bytes, value, expiry);
         }
         self.changed(key);
     }
 
     /// Stores a record under `key`, which must be the record's own key, replacing any previous value.
-    pub(crate) fn put(&mut self, key: Key<'_>, record: Record) {
+    pub(crate) fn put(&mut self, key: Key<'_>, record: StoredKey) {
         self.delete(key);
         self.insert(key, record, false);
     }
 
     /// Like [`Writer::put`], without the event `new`.
-    pub(crate) fn put_quietly(&mut self, key: Key<'_>, record: Record) {
+    pub(crate) fn put_quietly(&mut self, key: Key<'_>, record: StoredKey) {
         self.delete(key);
         self.insert(key, record, true);
     }
 
     /// Inserts a record under its own key, which must be absent. The `new` event is raised unless the record
     /// `replaced` another.
-    fn insert(&mut self, key: Key<'_>, record: Record, replaced: bool) {
+    fn insert(&mut self, key: Key<'_>, record: StoredKey, replaced: bool) {
         let dues = dues(&record);
         self.before_write(key);
         if self.is_recording() {
@@ -576,7 +500,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn update<R>(
         &mut self,
         key: Key<'_>,
-        change: impl FnOnce(&mut Record) -> Option<R>,
+        change: impl FnOnce(&mut StoredKey) -> Option<R>,
     ) -> Option<R> {
         let position = self.position(key)?;
         self.before_write(key);
@@ -602,7 +526,7 @@ impl<'a> Writer<'a> {
         &mut self,
         key: Key<'_>,
         written: &[Range<usize>],
-        change: impl FnOnce(&mut Record) -> Option<R>,
+        change: impl FnOnce(&mut StoredKey) -> Option<R>,
     ) -> Option<R> {
         self.try_edit(key, Some(written));
         self.update(key, change)
@@ -625,7 +549,7 @@ impl<'a> Writer<'a> {
             None => self.meter.grow(length_min)?,
         }
         if position.is_none() {
-            self.put(key, Record::string(key.bytes, &[], StringForm::Raw, None));
+            self.put(key, StoredKey::string(key.bytes, &[], StringForm::Raw, None));
         }
         let changed = self.update_string(key, written, |record| record.string_mut(length_min).map(change));
         changed.ok_or(ReplyError::WRONG_TYPE)
@@ -671,7 +595,7 @@ impl<'a> Writer<'a> {
     /// Evicts a key, if it exists.
     pub(crate) fn evict(&mut self, key: Key<'_>) {
         // The key's slot may have moved away since the leader chose it, the mode may have changed, or a lock may have come.
-        if self.database.home.is_dormant(key.place.slot, self.format())
+        if self.database.ownership.is_dormant(key.place.slot, self.format())
             || !self.database.may_evict()
             || self.is_locked(key)
         {
@@ -688,91 +612,6 @@ impl<'a> Writer<'a> {
         self.shared.format
     }
 
-    /// Whether memory is full, so that commands that need more must be rejected.
-    pub(crate) fn is_full(&self) -> bool {
-        self.shared.full || self.database.fill >= Fill::Full
-    }
-
-    /// Makes an `OOM` error say which limit is reached.
-    pub(crate) fn naming_limit(&self, error: ReplyError) -> ReplyError {
-        if self.names_quota() { error.of_quota() } else { error }
-    }
-
-    /// Like [`Writer::naming_limit`], and counts the refusal for that limit.
-    #[cold]
-    pub(crate) fn refuse_for_memory(&self, error: ReplyError) -> ReplyError {
-        let refusals = &self.database.counts.refusals;
-        let counter = if self.database.fill >= Fill::Full { &refusals.quota } else { &refusals.maxmemory };
-        counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        self.naming_limit(error)
-    }
-
-    /// Whether the database has reached its own limit, in a format whose errors say so.
-    fn names_quota(&self) -> bool {
-        self.database.fill >= Fill::Full && self.shared.format.has(Feature::QuotaErrors)
-    }
-
-    /// Whether the database has reached its own memory limit. From format 5 on, scripts count against that limit.
-    pub(crate) fn is_over_quota(&self) -> bool {
-        self.database.fill >= Fill::Full && self.shared.format.has(Feature::ScriptQuota)
-    }
-
-    /// Whether the database holds at least twice its own memory limit.
-    pub(crate) fn is_far_over_quota(&self) -> bool {
-        self.database.fill == Fill::FarOver
-    }
-
-    /// Marks memory as full for the rest of the entry: the node's memory if this is the default database, otherwise
-    /// the database's own limit.
-    pub(crate) fn note_full(&mut self, fill: Fill) {
-        if self.database.id == DatabaseId::DEFAULT.0 {
-            self.shared.full = true;
-        } else {
-            self.database.fill = fill;
-            self.shared.full_databases.push(self.database.id);
-        }
-    }
-
-    /// Defers the database's expensive commands for the rest of the entry.
-    pub(crate) fn throttle(&mut self) {
-        self.shared.throttle.note_long_read(self.database.id);
-    }
-
-    /// Defers the database's scripts and expensive commands for the rest of the entry.
-    pub(crate) fn begin_rest(&mut self) {
-        self.shared.throttle.note_rest(self.database.id);
-    }
-
-    /// The rolling hash of the outcomes.
-    pub(crate) fn chain(&mut self) -> &mut Chain {
-        &mut self.shared.chain
-    }
-
-    /// Makes every replica compute a digest once this entry is applied.
-    pub(crate) fn begin_check(&mut self, id: u64) {
-        self.shared.check = Some(id);
-    }
-
-    /// Records the result of consistency checks.
-    pub(crate) fn set_verdict(&mut self, verdict: Verdict) {
-        // A backup may hold the data of a diverged replica, under the same revisions as those of the others.
-        self.shared.revises_all |= verdict.quarantined != self.shared.verdict.quarantined;
-        self.shared.verdict = verdict;
-    }
-
-    pub(crate) fn durability(&mut self) -> &mut crate::DurabilityState {
-        &mut self.shared.durability
-    }
-
-    /// Whether the shard has an archive.
-    pub(crate) fn is_archived(&self) -> bool {
-        self.shared.archive.is_on()
-    }
-
-    pub(crate) fn order_archive(&mut self, order: ArchiveOrder) {
-        self.shared.archive_orders.push(order);
-    }
-
     /// Removes a key and frees it. Returns false if it is absent.
     pub(crate) fn delete(&mut self, key: Key<'_>) -> bool {
         self.try_replace(key);
@@ -782,13 +621,13 @@ impl<'a> Writer<'a> {
     }
 
     /// Removes a key and returns its record, to be inserted elsewhere; `None` if it is absent.
-    pub(crate) fn take(&mut self, key: Key<'_>) -> Option<Record> {
+    pub(crate) fn take(&mut self, key: Key<'_>) -> Option<StoredKey> {
         let record = self.remove(key)?;
         self.effect(key, Effect::Removed);
         Some(record)
     }
 
-    fn remove(&mut self, key: Key<'_>) -> Option<Record> {
+    fn remove(&mut self, key: Key<'_>) -> Option<StoredKey> {
         let position = self.position(key)?;
         self.before_write(key);
         let record = self.database.keyspace_mut(self.db_index)?.take(key.place.slot, position)?;
@@ -811,13 +650,13 @@ impl<'a> Writer<'a> {
         let db_index = self.db_index;
         let Some(place) = self.database.keyspaces.get_mut(usize::from(db_index)) else { return };
         self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), db_index });
-        self.database.home.begin_again(db_index);
+        self.database.ownership.begin_again(db_index);
         let Some(keyspace) = place.take() else { return };
         // A replica restored from a snapshot has no keyspace where others have an empty one, so both must behave
         // alike.
         if keyspace.keys() > 0 || !self.shared.format.has(Feature::LayoutIndependence) {
             self.shared.changed = true;
-            self.database.home.note(|| Change::Space { db_index });
+            self.database.ownership.note(|| Change::Space { db_index });
             self.shared.chain.add_number(keyspace.keys() as u64);
         }
         if keyspace.keys() > 0 {
@@ -878,25 +717,13 @@ impl<'a> Writer<'a> {
         self.before_recorded_write(key);
     }
 
-    /// Runs before a change whose change record is provided for. Notes the change in a slot move's change log and in
-    /// the rolling hash, and lets snapshots and queries copy the old value if they still need it.
+    /// Runs before a change whose change record is provided for.
     fn before_recorded_write(&mut self, key: Key<'_>) {
         tally::commit();
         if self.try_write(key) {
             return;
         }
-        let db_index = self.db_index;
-        self.database.home.note(|| Change::of(db_index, key.place));
-        self.shared.chain.add_change(db_index, key.place);
-        self.shared.versions.note(key.place);
-        let database = &*self.database;
-        let record = || database.stored(db_index, key.place, key.bytes);
-        self.shared.catalogs.before_write(database.id, db_index, key.bytes, record);
-        if !self.shared.walks.is_empty() {
-            let keyspace = self.database.keyspace(self.db_index);
-            let table = keyspace.and_then(|keyspace| keyspace.table(key.place.slot));
-            self.shared.walks.before_write(self.database.id, self.db_index, key.place, table);
-        }
+        self.shared.before_change(self.database, self.db_index, key.place, Cause::Command(key.bytes));
     }
 
     fn due(&self, place: KeyLocation, at_ms: u64) -> Due {
@@ -946,15 +773,6 @@ impl<'a> Writer<'a> {
         let db_index = self.db_index;
         self.shared.key_changed(self.database.id, db_index, key.bytes);
         self.shared.effects.push(|| kind(KeyAt { database, db_index, key: key.bytes.into() }));
-    }
-}
-
-impl StoreContext {
-    /// Notifies WATCH, blocked clients and indexes. Every change, removal and expiry of a key goes through here, except a
-    /// flush, which handles all keys at once.
-    pub(super) fn key_changed(&mut self, database: u32, db_index: u8, key: &[u8]) {
-        self.key_watch.touched(database, db_index, key, &self.placing);
-        self.catalogs.mark(database, db_index, key);
     }
 }
 

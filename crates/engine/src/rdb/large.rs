@@ -8,7 +8,7 @@ use super::{
     write,
 };
 use crate::{
-    keyspace::Record,
+    keyspace::StoredKey,
     real_time::ShardTime,
     snapshot::LargeRecord,
     value::{
@@ -190,7 +190,7 @@ enum PieceCursor {
 
 impl LargeKeyPieces {
     /// Freezes a record's value, if it is a large collection of elements. Expired fields are kept.
-    pub(crate) fn of(record: &Record) -> Option<LargeKeyPieces> {
+    pub(crate) fn of(record: &StoredKey) -> Option<LargeKeyPieces> {
         let value = Frozen::of(record).filter(|value| value.bloom().is_none())?;
         let next = if value.stream().is_some() {
             PieceCursor::Entry(StreamId::MIN, 0)

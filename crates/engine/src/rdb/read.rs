@@ -6,11 +6,12 @@ use meridian_command::rdb::{crc64, opcode};
 use meridian_topology::{Feature, Format};
 
 use super::{
-    Corrupt, FOOTER, Plain, PlainField, PlainJson, PlainMember, VERSION_ARRAY, VERSION_MAX_BEFORE_ARRAYS,
-    VERSION_VALKEY, array, bitmap, bloom, input::Input, kind, module, old, stream, template,
+    Corrupt, FOOTER, Plain, PlainField, PlainJson, PlainMember, VERSION_VALKEY, array, bitmap, bloom,
+    input::Input, kind, module, old, stream, template,
 };
 use crate::{
     budget::Meter,
+    legacy,
     value::{FIELD_EXPIRY_MAX_MS, json},
 };
 
@@ -27,13 +28,16 @@ pub(crate) fn read(payload: &[u8], format: Format, meter: &Meter) -> Result<Plai
     let is_valkey = version >= VERSION_VALKEY;
     // Redis leaves the checksum out of some payloads for its replicas.
     let is_whole = is_by_content && *crc == [0; 8] || *crc == crc64(signed).to_le_bytes();
-    if !is_whole || !is_by_content && !is_known_version(version, format) {
+    if !is_whole || !is_by_content && !legacy::payloads::is_known_version(version, format) {
         return Err(Corrupt::Footer);
     }
     let mut input = Input::metered(if is_by_content { without_metadata(value)? } else { value }, meter);
     input.is_by_content = is_by_content;
     let kind = input.byte()?;
     let value = match kind {
+        kind if !is_by_content && !legacy::payloads::is_known_type(kind, format) => {
+            value_of(kind, &mut input)?
+        }
         kind::PATH_HASH_VALKEY if is_by_content && is_valkey => return Err(Corrupt::PathHash),
         kind if is_by_content && is_valkey && kind > kind::HASH_VALKEY => return Err(Corrupt::Type(kind)),
         kind::HASH_TEMPLATE_LISTPACK | kind::HASH_TEMPLATE_ARRAY if is_by_content => {
@@ -41,33 +45,21 @@ pub(crate) fn read(payload: &[u8], format: Format, meter: &Meter) -> Result<Plai
         }
         kind::BITMAP if is_by_content => Plain::Text(bitmap::read(&mut input)?),
         kind::SET_LISTPACK_EX | kind::SET_METADATA if is_by_content => expiring_set(kind, &mut input)?,
-        kind::ARRAY if format.has(Feature::Arrays) => Plain::Array(array::read(&mut input)?),
-        kind::MODULE_2
-            if format.has(Feature::BloomFilters) && input.clone().length() == Ok(module::BLOOM) =>
-        {
+        kind::ARRAY => Plain::Array(array::read(&mut input)?),
+        kind::MODULE_2 if input.clone().length() == Ok(module::BLOOM) => {
             Plain::Bloom(bloom::read(&mut input)?)
         }
         kind::HASH_VALKEY if is_valkey => valkey_table(&mut input)?,
-        kind::HASH_METADATA_EARLY if format.has(Feature::MoreDumpTypes) => expiring_table(&mut input, 1)?,
-        kind::HASH_LISTPACK_EX_EARLY if format.has(Feature::MoreDumpTypes) => expiring_listpack(&mut input)?,
+        kind::HASH_METADATA_EARLY => expiring_table(&mut input, 1)?,
+        kind::HASH_LISTPACK_EX_EARLY => expiring_listpack(&mut input)?,
         kind::STREAM_LISTPACKS
         | kind::STREAM_LISTPACKS_2
         | kind::STREAM_LISTPACKS_3
         | kind::STREAM_LISTPACKS_4
-        | kind::STREAM_LISTPACKS_5
-            if format.has(Feature::MoreDumpTypes) =>
-        {
-            Plain::Stream(stream::read(kind, &mut input, true)?)
-        }
+        | kind::STREAM_LISTPACKS_5 => Plain::Stream(stream::read(kind, &mut input, true)?),
         kind => value_of(kind, &mut input)?,
     };
     if input.is_empty() { Ok(value) } else { Err(Corrupt::Value) }
-}
-
-/// Whether a format that judges payloads by their version accepts this one.
-fn is_known_version(version: u16, format: Format) -> bool {
-    let newest = if format.has(Feature::Arrays) { VERSION_ARRAY } else { VERSION_MAX_BEFORE_ARRAYS };
-    version <= newest || version == VERSION_VALKEY && format.has(Feature::MoreDumpTypes)
 }
 
 /// A payload from its type on, without what the modules of a Redis have attached to the key.

@@ -432,7 +432,9 @@ fn written_node(entries: &[PlainEntry]) -> Vec<u8> {
             writer.integer((fields + 3) as i64);
         } else {
             writer.integer(fields as i64);
-            pairs.iter().for_each(|part| writer.text(part));
+            for part in pairs.iter() {
+                writer.text(part);
+            }
             writer.integer((fields * 2 + 4) as i64);
         }
     }

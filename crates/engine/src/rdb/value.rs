@@ -249,7 +249,10 @@ fn plain_group(name: &[u8], group: &ConsumerGroup) -> PlainGroup {
     let pending: Vec<PlainPending> = group
         .pending_from(StreamId::MIN)
         .filter_map(|(id, pending)| {
-            let consumer = *places.get(group.name_of(pending.owner)).filter(|_| !pending.is_released())?;
+            if pending.is_released() {
+                return None;
+            }
+            let consumer = *places.get(group.name_of(pending.owner))?;
             let delivered_ms = pending.delivered_ms;
             let deliveries = pending.deliveries;
             Some(PlainPending { id: pair(id), delivered_ms, deliveries, consumer })
@@ -299,7 +302,9 @@ fn extend_stream(
         producers.configure(Some(plain.duration_s), Some(plain.size_max));
         (producers.added, producers.duplicates) = (plain.added, plain.duplicates);
         for (producer, messages) in &plain.ids {
-            messages.iter().for_each(|(message, entry)| producers.insert(producer, message, id(*entry)));
+            for (message, entry) in messages.iter() {
+                producers.insert(producer, message, id(*entry));
+            }
         }
     }
     Ok(())

@@ -1,8 +1,8 @@
-//! Aligns a recovered shard with the cluster map, whose slot moves its log may lack. Since format 6.
+//! Aligns a recovered shard with the cluster map, whose slot moves its log may lack.
 
 use meridian_topology::{Database, ShardId, SlotRange, are_all_slots};
 
-use super::{Home, HostingState};
+use super::{HostingState, Ownership};
 
 /// One shard's slots of a database, according to the cluster map.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl SlotAssignment {
     }
 }
 
-impl Home {
+impl Ownership {
     /// Whether the log lacks a step of a move that has ended. `has_keys` tells a former owner from a shard that never was one.
     pub(crate) fn is_behind(&self, assigned: &SlotAssignment, has_keys: bool) -> bool {
         match &self.standing {
@@ -43,7 +43,7 @@ impl Home {
     }
 
     /// The state of a shard that serves exactly the assigned slots. Its keys in other slots are strays.
-    pub(crate) fn assigned(assigned: &SlotAssignment) -> Home {
-        Home { last: assigned.settled, ..Home::arrived(assigned.version, &assigned.runs) }
+    pub(crate) fn assigned(assigned: &SlotAssignment) -> Ownership {
+        Ownership { last: assigned.settled, ..Ownership::arrived(assigned.version, &assigned.runs) }
     }
 }

@@ -130,7 +130,7 @@ impl SlotCopy {
         (version, runs): (u64, &[SlotRange]),
         first: u64,
     ) -> SlotCopy {
-        let is_closed = matches!(database.home.standing, HostingState::Closed(_));
+        let is_closed = matches!(database.ownership.standing, HostingState::Closed(_));
         let answers = Some(Bytes::new());
         let mut copy =
             SlotCopy { version, runs: runs.to_vec(), answers, first, is_closed, ..SlotCopy::default() };
@@ -200,7 +200,9 @@ impl SlotCopy {
                     flushed.for_each(|db_index| self.restart(shared, db_index));
                 }
                 DataChange::Swap { db_indexes, .. } => {
-                    db_indexes.into_iter().for_each(|db_index| self.restart(shared, db_index))
+                    for db_index in db_indexes.into_iter() {
+                        self.restart(shared, db_index);
+                    }
                 }
                 DataChange::Gap => self.is_overrun = true,
                 DataChange::Functions(_)
@@ -307,7 +309,8 @@ impl SlotCopy {
             }
         } else if let Some((db_index, key)) = self.streams.pop_first() {
             let place = shared.placing.of(&key);
-            let record = database.stored(db_index, place, &key).filter(|_| self.has_passed(db_index, place));
+            let record =
+                if self.has_passed(db_index, place) { database.stored(db_index, place, &key) } else { None };
             if let Some(stream) = record.and_then(|record| record.collection::<Box<Stream>>()) {
                 items::put_statistics(out, (db_index, &key), stream);
             }
@@ -401,8 +404,8 @@ fn put_place(
 
 /// The version and the slots of the move that takes slots from this shard.
 fn lent(database: &Database) -> Option<(u64, &[SlotRange])> {
-    let is_lent = matches!(database.home.standing, HostingState::Moving(_) | HostingState::Closed(_));
-    database.home.in_transit().filter(|_| is_lent)
+    let is_lent = matches!(database.ownership.standing, HostingState::Moving(_) | HostingState::Closed(_));
+    if is_lent { database.ownership.in_transit() } else { None }
 }
 
 impl Store {
@@ -423,7 +426,7 @@ impl Store {
             if !copy.is_closed && !copy.is_overrun {
                 copy.follow(database, shared, batches.iter().find(|batch| batch.database().0 == id));
                 copy.is_overrun |= copy.deferred_bytes(database, local) > DEFERRED_BYTES_MAX;
-                copy.is_closed = matches!(database.home.standing, HostingState::Closed(_));
+                copy.is_closed = matches!(database.ownership.standing, HostingState::Closed(_));
             }
             copy.answered.clear();
             shared.changes.want_for_copy(id, !copy.is_closed && !copy.is_overrun);
@@ -481,7 +484,7 @@ impl Store {
         if resumed != Err(SlotCopyError::Lost) {
             return resumed;
         }
-        let is_closed = matches!(database.home.standing, HostingState::Closed(_));
+        let is_closed = matches!(database.ownership.standing, HostingState::Closed(_));
         if is_closed
             && self.moving_bytes().any(|moving| moving.database.0 == id && moving.bytes > CLOSED_BYTES_MAX)
         {

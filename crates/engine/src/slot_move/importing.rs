@@ -30,7 +30,7 @@ impl CopyPosition {
 /// The progress of an import, in the terms of its format.
 #[derive(Debug)]
 pub(crate) enum ImportProgress {
-    /// Up to format 6, and before the first chunk of any format.
+    /// In a logged move, and before the first chunk of any.
     Logged(ImportPosition),
     Streamed(CopyPosition),
 }
@@ -38,7 +38,7 @@ pub(crate) enum ImportProgress {
 /// Begins the encoding of a [`CopyPosition`]. That of an [`ImportPosition`] begins with a count up to [`DB_COUNT`].
 const STREAMED: u8 = 0x7f;
 
-/// The cursor of an import up to format 6. It covers first the existing data, then the changes made in the meantime.
+/// The cursor of a logged move. It covers first the existing data, then the changes made in the meantime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ImportPosition {
     /// The numbered databases that are not fully copied yet, each with the slot and hash at which to resume.

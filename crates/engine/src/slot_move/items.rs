@@ -3,7 +3,7 @@
 use meridian_command::{
     EngineCommand, Protocol,
     number::parse_u64,
-    wire::{self, Record as Call, Records},
+    wire::{self, Record, Records},
 };
 use meridian_topology::Slot;
 use smallvec::SmallVec;
@@ -12,7 +12,7 @@ use crate::{
     changes::{ChangeArgs, is_short_form},
     engine::call::name_words,
     idempotency::{self, IdempotencyKey, IdempotencyRecord},
-    keyspace::{DB_COUNT, KeyLocation, Record},
+    keyspace::{DB_COUNT, KeyLocation, StoredKey},
     real_time::{RealTime, ShardTime},
     snapshot::{CorruptSnapshot, Input, decode_record, encode_record, put_bytes, put_varint},
     value::stream::Stream,
@@ -25,7 +25,7 @@ pub(crate) enum SlotMoveItem<'a> {
     Place {
         db_index: u8,
         place: KeyLocation,
-        records: Vec<Record>,
+        records: Vec<StoredKey>,
     },
     /// Resets a numbered database, so that it holds only the items that follow.
     Space {
@@ -36,7 +36,7 @@ pub(crate) enum SlotMoveItem<'a> {
     /// The short form of a change, with the source's time in Unix milliseconds.
     Command {
         time_ms: u64,
-        call: Call<'a>,
+        call: Record<'a>,
     },
     /// Some elements of a large key, as a DUMP payload. The first piece creates the key.
     Piece {
@@ -53,7 +53,7 @@ pub(crate) enum SlotMoveItem<'a> {
     },
     /// The encoded catalog of search indexes.
     Catalog(&'a [u8]),
-    /// The source's time, in which the following items have their expiries. Since format 8.
+    /// The source's time, in which the following items have their expiries.
     Clock(ShardTime),
     /// The source has closed the slots, and has nothing more to send.
     End,
@@ -79,11 +79,11 @@ pub(super) const END: u8 = 8;
 const CLOCK: u8 = 9;
 
 /// Appends a location with its keys.
-pub(super) fn put_place<'r>(
+pub(crate) fn put_place<'r>(
     out: &mut Vec<u8>,
     db_index: u8,
     place: KeyLocation,
-    records: impl Iterator<Item = &'r Record>,
+    records: impl Iterator<Item = &'r StoredKey>,
 ) {
     out.extend_from_slice(&[PLACE, db_index]);
     out.extend_from_slice(&place.slot.number().to_le_bytes());
@@ -104,12 +104,12 @@ pub(crate) fn put_clock(out: &mut Vec<u8>, time: ShardTime) {
     put_varint(out, time.real_time.to_bits());
 }
 
-pub(super) fn put_space(out: &mut Vec<u8>, db_index: u8) {
+pub(crate) fn put_space(out: &mut Vec<u8>, db_index: u8) {
     out.extend_from_slice(&[SPACE, db_index]);
 }
 
 /// Appends an idempotency record.
-pub(super) fn put_answer(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &IdempotencyRecord) {
+pub(crate) fn put_answer(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &IdempotencyRecord) {
     out.push(IDEMPOTENCY_RECORD);
     idempotency::encode(out, name, answer);
 }
@@ -138,7 +138,10 @@ pub(super) fn put_command(
 pub(crate) fn expiry_of(command: EngineCommand, args: &[&[u8]]) -> Option<u64> {
     let has_expiry =
         matches!(command, EngineCommand::Pexpireat | EngineCommand::Hpexpireat | EngineCommand::Spexpireat);
-    parse_u64(args.get(1).filter(|_| has_expiry)?)
+    if !has_expiry {
+        return None;
+    }
+    parse_u64(args.get(1)?)
 }
 
 pub(super) fn put_piece(
@@ -188,7 +191,7 @@ fn db_index(input: &mut Input<'_>) -> Result<u8, CorruptSnapshot> {
     Some(input.byte()?).filter(|db_index| *db_index < DB_COUNT).ok_or(CorruptSnapshot::Malformed)
 }
 
-fn short_form<'a>(input: &mut Input<'a>) -> Result<Call<'a>, CorruptSnapshot> {
+fn short_form<'a>(input: &mut Input<'a>) -> Result<Record<'a>, CorruptSnapshot> {
     let call = Records::new(input.rest()).next().and_then(Result::ok).filter(|call| {
         let wire::Head { command, db_index, .. } = call.head;
         // Handlers rely on the arity.

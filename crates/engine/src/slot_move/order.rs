@@ -20,14 +20,14 @@ pub enum SlotMoveOrder<'a> {
         /// Whether the target already serves other slots of the database.
         joins: bool,
     },
-    /// Imports into the target a chunk from [`crate::Engine::next_slot_chunk`]. Fails unless it is the next one. Since format 7.
+    /// Imports into the target a chunk from [`crate::Engine::next_slot_chunk`]. Fails unless it is the next one.
     Import {
         /// The move's slot version.
         version: u64,
         /// The chunk, as the source encoded it.
         chunk: &'a [u8],
     },
-    /// Up to format 6, imports a chunk from [`crate::Engine::slot_move_chunk`].
+    /// Imports a chunk of a logged move, which only older entries have.
     Take {
         /// The move's slot version.
         version: u64,
@@ -52,7 +52,7 @@ pub enum SlotMoveOrder<'a> {
         /// Whether the target serves other slots of the database, as in [`SlotMoveOrder::Expect`].
         joins: bool,
     },
-    /// Lends the slots at the source. Up to format 6, it logs their changes from now on.
+    /// Lends the slots at the source. In a logged move, it logs their changes from now on.
     TrackChanges {
         /// The move's slot version.
         version: u64,
@@ -63,8 +63,9 @@ pub enum SlotMoveOrder<'a> {
         /// Changes with lower numbers need not be kept.
         have: u64,
     },
-    /// The cutover: the source stops serving the slots, and replies with the state that is not in keys. Up to format 6,
-    /// that includes the last changes; if too many are left for a brief pause, it keeps serving, and replies with their size.
+    /// The cutover: the source stops serving the slots, and replies with the state that is not in keys. In a logged move,
+    /// that includes the last changes; if too many are left for a brief pause, it keeps serving, and replies with their
+    /// size.
     Close {
         /// The move's slot version.
         version: u64,
@@ -86,12 +87,12 @@ pub enum SlotMoveOrder<'a> {
     /// Frees some keys of slots that the shard does not own, also those of an import, which then begins again. The reply is
     /// the number of keys left.
     Free,
-    /// Starts freeing stray keys, which were written to slots after those had moved away. Since format 5.
+    /// Starts freeing stray keys, which were written to slots after those had moved away.
     Sweep {
         /// All slots that other shards own.
         runs: Vec<SlotRange>,
     },
-    /// Gives a recovered shard these slots, if its log lacks a move that has ended. Since format 6, like the next one.
+    /// Gives a recovered shard these slots, if its log lacks a move that has ended. Like the next one.
     Assign(SlotAssignment),
     /// Closes the moving slots at a recovered source, because the target may have opened them already.
     Suspend {
@@ -272,7 +273,7 @@ pub(crate) fn empties(order: &[u8]) -> bool {
     matches!(order.first(), Some(&(REFUSE | REFUSE_SOME | DROP)))
 }
 
-pub(super) fn shard(input: &mut Input<'_>) -> Result<ShardId, CorruptSnapshot> {
+pub(crate) fn shard(input: &mut Input<'_>) -> Result<ShardId, CorruptSnapshot> {
     u32::try_from(input.varint()?).map(ShardId).map_err(|_| CorruptSnapshot::Malformed)
 }
 

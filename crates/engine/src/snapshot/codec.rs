@@ -5,13 +5,13 @@ use bytes::Bytes;
 
 use super::restore::CorruptSnapshot;
 use crate::{
-    keyspace::Record,
+    keyspace::StoredKey,
     session::{Block, Sessions, ShardSession},
     value::{STRING_KIND, StringForm, Value},
 };
 
 /// Appends `kind u8 | has expiry u8 | key | expiry u64, if it has | value`.
-pub(crate) fn encode_record(buffer: &mut Vec<u8>, record: &Record) {
+pub(crate) fn encode_record(buffer: &mut Vec<u8>, record: &StoredKey) {
     let value = record.value();
     encode_record_head(buffer, value.kind(), record.key(), record.expiry());
     value.encode(buffer);
@@ -28,16 +28,16 @@ pub(crate) fn encode_record_head(buffer: &mut Vec<u8>, kind: u8, key: &[u8], exp
 }
 
 /// Reads one record.
-pub(crate) fn decode_record(input: &mut Input<'_>) -> Result<Record, CorruptSnapshot> {
+pub(crate) fn decode_record(input: &mut Input<'_>) -> Result<StoredKey, CorruptSnapshot> {
     let kind = input.byte()?;
     let has_expiry = input.byte()? != 0;
     let key = input.bytes()?;
     let expiry = if has_expiry { Some(input.u64()?) } else { None };
     if kind == STRING_KIND {
         let form = StringForm::of(input.byte()?);
-        return Ok(Record::string(key, input.bytes()?, form, expiry));
+        return Ok(StoredKey::string(key, input.bytes()?, form, expiry));
     }
-    Ok(Record::new(key, Value::decode(kind, input)?, expiry))
+    Ok(StoredKey::new(key, Value::decode(kind, input)?, expiry))
 }
 
 pub(super) fn encode_sessions(buffer: &mut Vec<u8>, sessions: &Sessions) {

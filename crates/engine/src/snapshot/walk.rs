@@ -194,9 +194,9 @@ impl Walk {
         }
     }
 
-    /// Sets whether large values are written in pieces, which replicas before format 5 cannot read.
-    pub(crate) fn in_pieces(self, wanted: bool) -> Walk {
-        Walk { large: wanted.then(VecDeque::new), ..self }
+    /// Writes large values in pieces.
+    pub(crate) fn in_pieces(self) -> Walk {
+        Walk { large: Some(VecDeque::new()), ..self }
     }
 
     /// Takes the large records of an export, which its chunks omit.
@@ -211,13 +211,12 @@ impl Walk {
 
     /// Starts an export of one database's keys. Its large records must be [taken](Walk::take_large) separately.
     pub(crate) fn of_database(database: u32) -> Walk {
-        Walk { only: Some(database), is_copy: true, ..Walk::from(Spot::beginning(database, 0)) }
-            .in_pieces(true)
+        Walk { only: Some(database), is_copy: true, ..Walk::from(Spot::beginning(database, 0)) }.in_pieces()
     }
 
     /// Starts an export of the keys of all databases. Its large records must be taken separately too.
     pub(crate) fn of_keys() -> Walk {
-        Walk { is_copy: true, ..Walk::from(Spot::beginning(0, 0)) }.in_pieces(true)
+        Walk { is_copy: true, ..Walk::from(Spot::beginning(0, 0)) }.in_pieces()
     }
 
     fn from(position: Spot) -> Walk {
@@ -366,7 +365,10 @@ impl Walk {
 
     /// Writes the next piece of a snapshot's large record. Returns false if none is pending.
     fn piece(&mut self, chunk: &mut Vec<u8>) -> bool {
-        let Some(large) = self.large.as_mut().filter(|_| !self.is_copy) else { return false };
+        if self.is_copy {
+            return false;
+        }
+        let Some(large) = self.large.as_mut() else { return false };
         let Some(LargeRecord { at, key, expiry, value }) = large.front() else { return false };
         let mut piece = Vec::new();
         let database = at.database;
@@ -401,7 +403,7 @@ impl Walk {
         let id = position.keyspace();
         let now_at = self.moved.get(&id).copied().unwrap_or(id.1);
         let keyspace = databases.get(&id.0).and_then(|database| database.keyspace(now_at));
-        let keyspace = keyspace.filter(|_| !self.replaced.contains(&id));
+        let keyspace = if !self.replaced.contains(&id) { keyspace } else { None };
         let run = keyspace.and_then(|keyspace| {
             walk_run(chunk, keyspace, &mut position, &self.ahead, &mut self.large, budget)
         });
@@ -488,7 +490,7 @@ impl<'a> SlotRecords<'a> {
         SlotRecords { buffer, start, count_at, count: 0, at }
     }
 
-    fn push(&mut self, record: &crate::keyspace::Record, large: &mut Option<VecDeque<LargeRecord>>) {
+    fn push(&mut self, record: &crate::keyspace::StoredKey, large: &mut Option<VecDeque<LargeRecord>>) {
         if let Some(large) = large
             && let Some(value) = Frozen::of(record)
         {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use meridian_command::{
     CommandSpec, EngineCommand, Group, Route,
-    wire::{self, Record as Call, WatchCondition},
+    wire::{self, Record, WatchCondition},
 };
 
 use crate::{
@@ -58,7 +58,7 @@ pub(crate) fn touches_of<'a>(
 
 /// Reports the accesses of a record, with those of its inner records and its watched keys. Without `may_try`, a
 /// script counts as using all keys even if its record asks for a trial.
-pub(crate) fn touches(call: &Call<'_>, may_try: bool, each: &mut impl FnMut(Touch<'_>)) {
+pub(crate) fn touches(call: &Record<'_>, may_try: bool, each: &mut impl FnMut(Touch<'_>)) {
     let whole = wire::without_key(call.clone());
     let db_index = whole.head.db_index;
     let args = whole.args();
@@ -113,7 +113,7 @@ impl LockSet {
     }
 
     /// The locks of a record. `may_try` is as for [`touches`].
-    pub(crate) fn of(call: &Call<'_>, may_try: bool, placing: &Placing) -> LockSet {
+    pub(crate) fn of(call: &Record<'_>, may_try: bool, placing: &Placing) -> LockSet {
         let mut set = LockSet::default();
         touches(call, may_try, &mut |touch| set.add(touch, placing));
         set

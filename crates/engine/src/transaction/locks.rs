@@ -143,7 +143,7 @@ impl DatabaseLocks {
             let (id, is_exclusive) = self.first_holder(*name)?;
             (is_exclusive || *wants_exclusive).then_some(id)
         });
-        let pause = self.write_pauses.first().copied().filter(|_| wanted.has_exclusive());
+        let pause = if wanted.has_exclusive() { self.write_pauses.first().copied() } else { None };
         of_keys.chain(of_scope).chain(pause).min()
     }
 

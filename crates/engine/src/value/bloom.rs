@@ -178,7 +178,7 @@ impl BloomFilter {
         let next = |last: &BloomLayer| {
             BloomLayer::new(last.capacity.checked_mul(self.expansion.into())?, last.error_rate / 2.0)
         };
-        let first = self.layers.last().filter(|_| self.scales()).and_then(next);
+        let first = if self.scales() { self.layers.last().and_then(next) } else { None };
         let mut bytes = self.bytes();
         std::iter::successors(first, next).take(LAYERS_MAX - self.layers.len()).take_while(move |layer| {
             bytes += layer.bytes;

@@ -78,7 +78,6 @@ impl CopyPrice {
         Some(CopyPrice { copy, unsharing })
     }
 
-    /// Before format 7, this is the price of all values.
     fn by_amount(value: &ValueRef<'_>) -> CopyPrice {
         let Amount { elements, bytes } = value.whole_amount();
         let of_nodes = (elements / 100).max(bytes / 2048).min(elements) * SHARED_CHUNK;

@@ -9,7 +9,7 @@ use siphasher::sip::SipHasher13;
 use super::{Amount, copying::long_bytes};
 use crate::{
     budget::tally,
-    keyspace::{Record, Table},
+    keyspace::{StoredKey, Table},
     local::Footprint,
     random::Random,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
@@ -51,7 +51,7 @@ const CHANGE: usize = 12;
 pub(super) const DRAW: usize = 35;
 
 /// The value of an entry.
-pub(crate) fn text(record: &Record) -> &[u8] {
+pub(crate) fn text(record: &StoredKey) -> &[u8] {
     match record.value() {
         ValueRef::Str { bytes, .. } => bytes,
         _ => unreachable!("a dictionary holds nothing else"),
@@ -97,7 +97,7 @@ impl Dictionary {
         self.record_bytes + Footprint::of(self.len() * PLACE_BYTES)
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&Record> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&StoredKey> {
         let position = self.table.locate(self.hash(key), key).ok()?;
         Some(self.table.at(position))
     }
@@ -119,7 +119,7 @@ impl Dictionary {
             }
             Err(position) => {
                 tally::allocate(Amount { elements: 1, bytes: key.len() + value.len() }.stored_bytes());
-                let mut record = Record::string(key, value, StringForm::Auto, expiry);
+                let mut record = StoredKey::string(key, value, StringForm::Auto, expiry);
                 record.set_hash(hash);
                 self.text_bytes += key.len() + value.len();
                 self.record_bytes += record.heap_size();
@@ -129,7 +129,7 @@ impl Dictionary {
         }
     }
 
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Record> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<StoredKey> {
         let position = self.table.locate(self.hash(key), key).ok()?;
         tally::charge(CHANGE);
         let record = self.table.remove(position);
@@ -140,13 +140,13 @@ impl Dictionary {
     }
 
     /// Iterates over all entries in hash order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &StoredKey> {
         self.table.iter().map(|(_, record)| record)
     }
 
     /// Returns at least `count` entries from `cursor` onwards, if that many remain, and the next cursor, which is 0 at
     /// the end. Entries with equal hashes are always returned together.
-    pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<&Record>, u64) {
+    pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<&StoredKey>, u64) {
         let mut found = Vec::new();
         let Ok(from) = u32::try_from(cursor) else { return (found, 0) };
         let mut last = 0;
@@ -165,13 +165,13 @@ impl Dictionary {
     /// The table's physical layout depends on its history, so picking a bucket would differ between replicas. Instead,
     /// rejection sampling picks one of equally sized hash ranges, and accepts it with a probability proportional to
     /// its entry count.
-    pub(crate) fn random(&self, random: &Random) -> Option<&Record> {
+    pub(crate) fn random(&self, random: &Random) -> Option<&StoredKey> {
         let (record, _) = tally::aside(|| self.draw(random));
         tally::charge(DRAW + tally::copying(record.map_or(0, |record| record.key().len())));
         record
     }
 
-    fn draw(&self, random: &Random) -> Option<&Record> {
+    fn draw(&self, random: &Random) -> Option<&StoredKey> {
         let length = self.len();
         if length <= RANK_MAX {
             let rank = random.below((length as u64).max(1));

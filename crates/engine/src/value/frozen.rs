@@ -12,7 +12,7 @@ use super::{
     zset::Ranked,
 };
 use crate::{
-    keyspace::Record,
+    keyspace::StoredKey,
     local::Local,
     snapshot::{put_bytes, put_varint},
 };
@@ -64,7 +64,7 @@ pub(crate) enum Element<'e> {
 impl Frozen {
     /// Freezes a record's value if it is a large collection. The decision depends on heap size, so it can differ
     /// between replicas.
-    pub(crate) fn of(record: &Record) -> Option<Frozen> {
+    pub(crate) fn of(record: &StoredKey) -> Option<Frozen> {
         // Clients cannot observe the decision, because the pieces encode to the same bytes as the whole value.
         let bytes = record.heap_size().bytes(Local::unobservable());
         if bytes < FROZEN_BYTES {

@@ -431,7 +431,7 @@ fn price_of_due(name: &[u8]) -> usize {
     20 + tally::hashing(name.len())
 }
 
-fn of_record(record: &crate::keyspace::Record) -> Field<'_> {
+fn of_record(record: &crate::keyspace::StoredKey) -> Field<'_> {
     Field { name: Text::Borrowed(record.key()), value: Text::Borrowed(text(record)), expiry: record.expiry() }
 }
 

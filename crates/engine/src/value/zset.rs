@@ -174,9 +174,10 @@ impl SortedSet {
             let mut open = 0..self.len();
             while !open.is_empty() {
                 let middle = open.start.midpoint(open.end);
-                match self.at(middle).is_some_and(|(member, score)| is_before(score, member)) {
-                    true => open.start = middle + 1,
-                    false => open.end = middle,
+                if self.at(middle).is_some_and(|(member, score)| is_before(score, member)) {
+                    open.start = middle + 1
+                } else {
+                    open.end = middle
                 }
             }
             open.start

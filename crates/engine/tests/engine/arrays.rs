@@ -19,7 +19,9 @@ fn contents(engine: &mut Engine, key: &str) -> [String; 3] {
 
 fn filled() -> Engine {
     let mut engine = Engine::new(7);
-    FILL.iter().for_each(|line| assert!(run(&mut engine, 1, line).starts_with(':'), "{line}"));
+    for line in FILL.iter() {
+        assert!(run(&mut engine, 1, line).starts_with(':'), "{line}");
+    }
     engine
 }
 

@@ -92,7 +92,9 @@ impl Shard {
         let mut chunks = Vec::new();
         rest_of_snapshot(&mut self.engine, 64, &mut chunks);
         let mut restorer = Restorer::new(7);
-        chunks.iter().for_each(|chunk| restorer.feed(chunk).unwrap());
+        for chunk in chunks.iter() {
+            restorer.feed(chunk).unwrap();
+        }
         self.engine = restorer.finish().unwrap();
         assert_eq!(self.engine.digest(), digest);
     }
@@ -400,7 +402,9 @@ fn the_blocked_commands_of_a_database_have_a_bound_that_survives_a_snapshot() {
 fn retries_by_timer_take_a_bounded_share_of_the_time() {
     let mut shard = Shard::new();
     let keys: Vec<String> = (0..2000).map(|n| format!("s{n}")).collect();
-    keys.iter().for_each(|key| _ = shard.send(&format!("XGROUP CREATE {key} g $ MKSTREAM")));
+    for key in keys.iter() {
+        _ = shard.send(&format!("XGROUP CREATE {key} g $ MKSTREAM"))
+    }
     for _ in 0..8 {
         shard.park(&format!(
             "XREADGROUP GROUP g c BLOCK 0 CLAIM 0 STREAMS {}{}",

@@ -152,9 +152,10 @@ fn huge_floats_are_priced_by_their_digits() {
 fn work_of(engine: &mut Engine, line: &str, is_recorded: bool) -> u64 {
     let mut builder = Builder::new(Header { time_ms: 2, seed: 1 });
     let head = SectionHead { count: 1, ..SectionHead::default() };
-    match is_recorded {
-        true => builder.recorded_section(head, &call(&words(line))),
-        false => builder.section(head, &call(&words(line))),
+    if is_recorded {
+        builder.recorded_section(head, &call(&words(line)))
+    } else {
+        builder.section(head, &call(&words(line)))
     }
     apply(engine, &builder.finish()).work
 }
@@ -177,7 +178,9 @@ fn change_records_cost_what_the_log_says_on_every_replica() {
 fn a_consumer_that_is_too_large_for_all_its_streams_is_made_in_none() {
     let mut engine = engine();
     let keys: Vec<String> = (0..100).map(|n| format!("s{n}")).collect();
-    keys.iter().for_each(|key| _ = run(&mut engine, 1, &format!("XGROUP CREATE {key} g $ MKSTREAM")));
+    for key in keys.iter() {
+        _ = run(&mut engine, 1, &format!("XGROUP CREATE {key} g $ MKSTREAM"))
+    }
     let name = "c".repeat(500_000);
     let reply = run(
         &mut engine,

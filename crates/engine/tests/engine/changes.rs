@@ -284,7 +284,9 @@ fn a_replay_loads_a_backup_in_pieces_and_rejects_records_that_do_not_fit() {
     let mut replay = replay_until(u64::MAX);
     let items: Vec<RdbItem> = std::iter::from_fn(|| file.next_item().unwrap()).collect();
     assert!(matches!(items[..], [_, RdbItem::Piece { .. }, RdbItem::Piece { .. }]));
-    items.iter().for_each(|item| replay.load(item).unwrap());
+    for item in items.iter() {
+        replay.load(item).unwrap();
+    }
     let payload = Plain::List(elements).payload(Dialect::Redis);
     assert!(replay.data_bytes() > payload.len() / 2);
     assert_eq!(

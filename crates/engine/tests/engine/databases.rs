@@ -47,7 +47,9 @@ fn storage_is_the_last_snapshot_and_the_log_behind_it() {
     let [one, two] = storage(&engine);
     assert!((1500..1700).contains(&one) && (10..100).contains(&two), "{one} and {two}");
 
-    chunks.iter().for_each(|chunk| restorer.feed(chunk).unwrap());
+    for chunk in chunks.iter() {
+        restorer.feed(chunk).unwrap();
+    }
     let mut restored = restorer.finish().unwrap();
     set(&mut restored, 1, &[b'v'; 500]);
     assert_eq!(storage(&restored), storage(&engine), "a replica that starts anew counts the same");

@@ -256,7 +256,7 @@ fn a_program_at_the_time_of_another_shard_expires_no_key_early() {
             is_long: false,
             frames_replies: false,
             scans_ranges: false,
-            home: ShardId(2),
+            host: ShardId(2),
             slots: vec![(16383, ShardId(1))],
         };
         let fetch = wire::record(EngineCommand::TxFetch, &[&head.encode(), &selection]);
@@ -281,7 +281,7 @@ fn a_key_that_is_renamed_to_a_shard_with_a_later_time_keeps_its_time_to_live() {
         is_long: false,
         frames_replies: false,
         scans_ranges: false,
-        home: ShardId(1),
+        host: ShardId(1),
         slots: vec![(8191, ShardId(1)), (16383, ShardId(2))],
     };
     let run = |line| {

@@ -107,7 +107,9 @@ pub(crate) fn restored(engine: &mut Engine) -> Engine {
     let mut restorer = Restorer::new(engine.hash_seed());
     engine.begin_snapshot();
     rest_of_snapshot(engine, 64, &mut chunks);
-    chunks.iter().for_each(|chunk| restorer.feed(chunk).unwrap());
+    for chunk in chunks.iter() {
+        restorer.feed(chunk).unwrap();
+    }
     restorer.finish().unwrap()
 }
 

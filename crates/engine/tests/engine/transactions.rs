@@ -159,7 +159,9 @@ fn a_snapshot_taken_across_a_swap_is_the_state_before() {
         run(&mut engine, 1, "SWAPDB 1 2");
         rest_of_snapshot(&mut engine, 64, &mut chunks);
         let mut restorer = Restorer::new(7);
-        chunks.iter().for_each(|chunk| restorer.feed(chunk).unwrap());
+        for chunk in chunks.iter() {
+            restorer.feed(chunk).unwrap();
+        }
         engine = restorer.finish().unwrap();
         assert_eq!(engine.digest(), digest, "after {swapped_after}");
     }

@@ -74,7 +74,8 @@ impl fmt::Display for Call {
             bytes => format!("<{bytes} bytes>"),
         };
         write!(f, "{}", words.iter().take(SHOWN).map(show).collect::<Vec<_>>().join(" "))?;
-        match words.last().filter(|_| words.len() > SHOWN) {
+        let last = if words.len() > SHOWN { words.last() } else { None };
+        match last {
             Some(last) => write!(f, " <{} words> {}", words.len(), show(last)),
             None => Ok(()),
         }

@@ -195,7 +195,9 @@ fn judge_all(samples: usize) -> Judge {
     probe::keep_freed_pages();
     let mut judge = Judge::new();
     for _ in 0..PASSES {
-        STATES.iter().for_each(|state| judge.try_state(state, samples));
+        for state in STATES.iter() {
+            judge.try_state(state, samples);
+        }
     }
     judge
 }

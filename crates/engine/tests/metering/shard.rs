@@ -171,9 +171,10 @@ impl Shard {
             head = SectionHead { session: 1, first_sequence: last + 1, watermark: last, ..head };
         }
         let mut builder = Builder::new(Header { time_ms: NOW_MS, seed: self.engine.index() });
-        match self.is_observed {
-            true => builder.recorded_section(head, record),
-            false => builder.section(head, record),
+        if self.is_observed {
+            builder.recorded_section(head, record)
+        } else {
+            builder.section(head, record)
         }
         let entry = builder.finish();
         let (applied, used) = probe(|| self.engine.apply(self.engine.index() + 1, &entry).unwrap());

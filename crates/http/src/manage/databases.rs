@@ -50,8 +50,8 @@ pub(super) async fn list(request: &ManageRequest) -> Result<DatabaseList, AdminE
 }
 
 pub(super) async fn show(process: &ActingProcess, name: &str) -> Result<ReachableDatabase, AdminError> {
-    let found =
-        describe(process, Some(name), &DatabasePage::default()).await?.pop().filter(|_| !name.is_empty());
+    let last = describe(process, Some(name), &DatabasePage::default()).await?.pop();
+    let found = if name.is_empty() { None } else { last };
     found.ok_or_else(|| AdminError::no_database(name))
 }
 
@@ -87,9 +87,10 @@ async fn describe(
             None => admin.page_of_databases(page).await.map(|page| page.databases),
         }
     };
-    let listed = match diagnosis.has_meta_leader() {
-        true => Some(list.await?),
-        false => timeout(LEADER_TIMEOUT, list).await.ok().and_then(Result::ok),
+    let listed = if diagnosis.has_meta_leader() {
+        Some(list.await?)
+    } else {
+        timeout(LEADER_TIMEOUT, list).await.ok().and_then(Result::ok)
     };
     let map = process.map();
     let Some(listed) = listed else {

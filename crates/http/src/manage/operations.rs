@@ -194,12 +194,14 @@ async fn create_token(
     expires_ms: Option<u64>,
 ) -> Result<CreatedToken, ManageFailure> {
     let options: NewToken = json_body::parse(body)?;
-    let credential = options.generate(name)?.expiring_by(expires_ms.filter(|_| options.ends_with_creator));
+    let credential =
+        options.generate(name)?.expiring_by(if options.ends_with_creator { expires_ms } else { None });
     let database = admin.database(name).await?.id;
     let changes = vec![new_user(&credential)?];
-    let change = match options.ends_with_creator {
-        true => DatabaseChange::DependentUsers { database, changes },
-        false => DatabaseChange::Users { database, changes },
+    let change = if options.ends_with_creator {
+        DatabaseChange::DependentUsers { database, changes }
+    } else {
+        DatabaseChange::Users { database, changes }
     };
     admin.change_database(change).await?;
     Ok(CreatedToken::from(&credential))

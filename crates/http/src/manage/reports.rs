@@ -156,7 +156,7 @@ pub(super) async fn backups(request: &ManageRequest, name: &str) -> Result<Datab
     let found = poll.status().backups.databases.into_iter().find(|database| database.name == name);
     let found = found.ok_or_else(|| AdminError::NotFound("no backups are scheduled".to_owned()))?;
     // An error may name the destination.
-    Ok(DatabaseBackups { error: found.error.filter(|_| request.principal.role.is_some()), ..found })
+    Ok(DatabaseBackups { error: if request.principal.role.is_some() { found.error } else { None }, ..found })
 }
 
 pub(super) async fn prices(admin: &ClusterClient) -> Result<PriceList, AdminError> {
@@ -176,7 +176,7 @@ pub(super) async fn usage(request: &ManageRequest) -> Result<ManageOutput, Manag
         month: request.option("month")?,
         interval: request.option("interval")?.unwrap_or_default(),
         name: request.database().map(str::to_owned),
-        id: request.principal.database_id.filter(|_| request.principal.role.is_none()),
+        id: if request.principal.role.is_none() { request.principal.database_id } else { None },
         // The sums of the others would show a tenant an earlier owner of its name.
         page: if request.database().is_some() {
             Default::default()

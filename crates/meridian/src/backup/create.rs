@@ -71,9 +71,10 @@ pub(super) async fn run(
             let names: Vec<&str> = databases.iter().map(|listed| listed.database.name.as_str()).collect();
             Box::pin(connection.wait_serving(&names, false)).await?;
             let BackupCluster { admin, router } = &connection.cluster;
-            let encrypt = match arguments.no_encrypt {
-                true => Some(false),
-                false => (has_key || admin.has_backup_key(&router.map()).await?).then_some(true),
+            let encrypt = if arguments.no_encrypt {
+                Some(false)
+            } else {
+                (has_key || admin.has_backup_key(&router.map()).await?).then_some(true)
             };
             Ok((connection, databases, encrypt))
         }),

@@ -89,7 +89,7 @@ impl LostWrites {
                 .map(|(backup, saved)| (backup.to_owned(), saved.is_archived()));
             let created = || Some((creation_name(map.backups.databases.get(&id)?.base_ms()?, id.0), true));
             let is_new = map.backups.databases.get(&id).is_some_and(|record| record.creation.is_some());
-            let Some((backup, is_archived)) = base.or_else(|| created().filter(|_| is_new)) else {
+            let Some((backup, is_archived)) = base.or_else(|| if is_new { created() } else { None }) else {
                 output::note(&format!("the archive of {name} has no backup from before the recovery"));
                 continue;
             };

@@ -221,9 +221,10 @@ pub(super) async fn run(
     };
     let listed = interruptible(stop, async { Ok(source.store.list().await?) }).await?;
     let finder = PointFinder::new(&source.store, listed);
-    let needs_archive = match arguments.is_latest(&source) {
-        true => finder.has_archive(arguments.cluster.as_deref()),
-        false => arguments.point().is_some(),
+    let needs_archive = if arguments.is_latest(&source) {
+        finder.has_archive(arguments.cluster.as_deref())
+    } else {
+        arguments.point().is_some()
     };
     match &arguments.databases[..] {
         _ if !needs_archive => Box::pin(run.restore_copies()).await?,

@@ -140,7 +140,7 @@ fn text(status: &BackupStatus) -> String {
         let cells = [
             Some(database.name.clone()),
             database.backup.clone(),
-            database.age_ms.filter(|_| database.backup.is_some()).map(age),
+            if database.backup.is_some() { database.age_ms.map(age) } else { None },
             database.open_range_ms().map(|range| range.map(format_time).join(" to ")),
             database.lag_ms.map(age),
             objective(database.rpo_seconds),

@@ -78,7 +78,9 @@ async fn check_all(arguments: &CheckArguments) -> Result<Vec<ShardReport>, Failu
             repair_from: 0,
         };
         let mut report = ShardReport::new(&map, shard, consistency::compare(&seed, &request).await?);
-        if let Some(from) = arguments.from.filter(|_| report.outcome == CheckOutcome::Different) {
+        if let Some(from) = arguments.from
+            && report.outcome == CheckOutcome::Different
+        {
             if !arguments.json {
                 output::print(&report.to_text())?;
             }

@@ -69,7 +69,7 @@ fn replication(text: &str) -> Result<u32, String> {
 pub(crate) fn run(arguments: &InitArguments) -> Result<(), Failure> {
     process::run_client(async {
         let Profile { addresses, init, .. } = arguments.target.resolve()?;
-        let settings = init.as_ref().filter(|_| !arguments.bare);
+        let settings = if !arguments.bare { init.as_ref() } else { None };
         // Another cluster must not get this one's endpoints and backups.
         let is_foreign =
             |address: &&String| settings.is_some_and(|settings| !settings.nodes.contains(address));
@@ -189,7 +189,9 @@ async fn wait_until_usable(
             break silent;
         }
     };
-    silent.iter().for_each(|process| output::note(&format!("warning: {process} does not answer")));
+    for process in silent.iter() {
+        output::note(&format!("warning: {process} does not answer"));
+    }
     Ok(())
 }
 

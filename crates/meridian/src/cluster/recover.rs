@@ -87,7 +87,9 @@ fn report(survivors: &Survivors, groups: &[LeaderlessGroup]) -> String {
     if groups.is_empty() {
         text += "Every shard still has a majority. Nothing is lost.\n";
     }
-    groups.iter().for_each(|group| text += &format!("{group}.\n"));
+    for group in groups.iter() {
+        text += &format!("{group}.\n");
+    }
     for name in with_partial_transactions(&survivors.map, groups) {
         text += &format!(
             "database {name}: a transaction over shards may keep its writes on one shard and lose them on another. A backup from before the loss has only whole ones.\n"

@@ -83,8 +83,11 @@ pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
             let polled = poll_while(&seed, polled, STRICT_TIMEOUT, is_undecided).await;
             let status = show(arguments, &seed, polled).await?;
             judge(&status)?;
-            let shortfall =
-                status.shortfall().or_else(|| status.voter_behind(&committed)).filter(|_| arguments.strict);
+            let shortfall = if arguments.strict {
+                status.shortfall().or_else(|| status.voter_behind(&committed))
+            } else {
+                None
+            };
             return shortfall.map_or(Ok(()), |line| Err(Failure::blocked(line)));
         }
         let mut status = show(arguments, &seed, polled).await?;

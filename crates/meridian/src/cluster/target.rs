@@ -73,7 +73,10 @@ impl ClusterTarget {
     fn given(&self) -> (Option<&AddressList>, AdminAccess) {
         let is_typed = self.profile_path().is_some() && cli::variable_of("--profile").is_none();
         let is_dropped = |flag: &str| is_typed && cli::variable_of(flag).is_some();
-        (self.address.as_ref().filter(|_| !is_dropped("--address")), self.access.clone().without(is_dropped))
+        (
+            if !is_dropped("--address") { self.address.as_ref() } else { None },
+            self.access.clone().without(is_dropped),
+        )
     }
 
     /// The effective addresses and credentials: the given ones, completed from the profile or the node's own file.
@@ -180,10 +183,10 @@ impl ClusterTarget {
                     return Err(failure);
                 };
                 let blocked = Failure::blocked(describe_blocker(&blocker));
-                Err(match failure.is_unanswered() {
-                    true => blocked
-                        .with_advice("a requested change may still take effect when the quorum is back"),
-                    false => blocked,
+                Err(if failure.is_unanswered() {
+                    blocked.with_advice("a requested change may still take effect when the quorum is back")
+                } else {
+                    blocked
                 })
             }
             outcome => outcome,

@@ -5,9 +5,7 @@ use std::{
     io::{self, BufRead, Read},
 };
 
-use meridian_security::secret_file::{
-    CLUSTER_SECRET_MIN, SecretFile, cluster_secret_warning, cluster_secrets,
-};
+use meridian_security::secret_file::{CLUSTER_SECRET_MIN, SecretFile, comment_warning, secrets_in};
 
 use super::{Config, ENVIRONMENT_PREFIX, StartupSettings};
 use crate::{failure::Failure, output};
@@ -49,17 +47,20 @@ pub(crate) fn read_cluster_secret(name: &str, given: &str, file: &str) -> Result
         }
         (given, "") => given.to_owned(),
         ("", file) => {
-            SecretFile::open(file).map_err(|error| wrong(&format!("{file}: {error}")))?.for_cluster_secrets()
+            let file = SecretFile::open(file).map_err(|error| wrong(&format!("{file}: {error}")))?;
+            file.secrets().collect::<Vec<_>>().join("\n")
         }
         _ => return Err(wrong(&"it is given both directly and as a file, leave one of them out")),
     };
-    let secrets = cluster_secrets(&text);
+    let secrets: Vec<&str> = secrets_in(&text).collect();
     if secrets.is_empty() || secrets.iter().any(|secret| secret.chars().count() < CLUSTER_SECRET_MIN) {
         return Err(wrong(&format!(
-            "it must have at least {CLUSTER_SECRET_MIN} characters; generate one with `openssl rand -hex 32`"
+            "it must have at least {CLUSTER_SECRET_MIN} characters, and not begin with #; generate one with `openssl rand -hex 32`"
         )));
     }
-    if let Some(warning) = cluster_secret_warning(&text).filter(|_| !file.is_empty()) {
+    if !file.is_empty()
+        && let Some(warning) = secrets.into_iter().find_map(comment_warning)
+    {
         output::note(&format!("warning: {name}: {file}: {warning}"));
     }
     Ok(text)
@@ -96,11 +97,12 @@ pub(super) fn read(config: &mut Config) -> Result<(), Failure> {
         name => SecretFile::open(name),
     };
     let file = file.map_err(|error| Failure::usage(format!("password_file: {name}: {error}")))?;
-    let (password, warning) = file.password();
-    if password.is_empty() {
-        return Err(Failure::usage(format!("password_file: {name}: there is no password in it")));
-    }
-    if let Some(warning) = warning {
+    let Some(password) = file.secrets().next() else {
+        return Err(Failure::usage(format!(
+            "password_file: {name}: there is no password in it, and a line that begins with # is a comment"
+        )));
+    };
+    if let Some(warning) = comment_warning(password) {
         output::note(&format!("warning: password_file: {name}: {warning}"));
     }
     password.clone_into(&mut config.password);
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_read_from_a_file_without_the_end_of_its_line() {
+    fn a_password_is_read_from_a_file_without_blanks_and_comments() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("password");
         let name = path.display().to_string();
@@ -207,7 +209,7 @@ mod tests {
             read(&mut config).map(|()| config.password).map_err(|failure| failure.to_string())
         };
         assert!(password_of("").unwrap_err().contains(&name));
-        for (text, password) in [("a b\n", "a b"), ("x\r\n", "x"), (" y ", " y "), ("z\n\n", "z\n")] {
+        for (text, password) in [("a b\n", "a b"), ("x\r\n", "x"), (" y ", "y"), ("# old\nz\n\n", "z")] {
             fs::write(&path, text).unwrap();
             assert_eq!(password_of("").unwrap(), password);
         }

@@ -69,7 +69,8 @@ pub(super) async fn run(
             "{place}: use --address to select a node that does, or name the address with `meridian endpoint set`"
         )));
     }
-    let regions = all_regions(&map).into_iter().filter(|_| arguments.json);
+    let regions: Vec<_> = if arguments.json { all_regions(&map).into_iter().collect() } else { Vec::new() };
+    let regions = regions.into_iter();
     let regions = try_join_all(regions.map(|region| ClientAddresses::of(seed, &map, Some(region)))).await?;
 
     let full = arguments.details.generate(&found, false)?;

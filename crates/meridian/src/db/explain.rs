@@ -112,7 +112,9 @@ fn text(map: &ClusterMap, Explanation { shards, latency, failures, cost, .. }: E
         times.push_record([one.region, time(one.write_ms), time(one.read_ms), time(one.follower_read_ms)]);
     }
     let mut losses = output::table(["LOSS OF", "EFFECT"]);
-    failures.into_iter().for_each(|failure| losses.push_record([failure.loss, failure.effect]));
+    for failure in failures.into_iter() {
+        losses.push_record([failure.loss, failure.effect]);
+    }
     [replicas, times, losses, costs(&cost)].map(columns).join("\n")
 }
 

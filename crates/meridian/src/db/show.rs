@@ -105,9 +105,10 @@ pub(crate) fn mode_notes(
     }
     for migration in migrations {
         let MigrationSummary { database, step, copied_keys, source_keys, lag_ms, .. } = migration;
-        let progress = match *step == LiveStep::Copying.to_string() {
-            true => format!("{copied_keys} of {source_keys} keys"),
-            false => format!("lag {lag_ms} ms ({})", size(migration.lag_bytes)),
+        let progress = if *step == LiveStep::Copying.to_string() {
+            format!("{copied_keys} of {source_keys} keys")
+        } else {
+            format!("lag {lag_ms} ms ({})", size(migration.lag_bytes))
         };
         let source = printable(migration.source.as_bytes());
         text += &format!("\nmigration of {database} from {source}: {step}, {progress}\n");

@@ -16,9 +16,10 @@ type NodeStatus = (NodeId, Result<KeyStatusResponse, AdminError>);
 pub(super) async fn run(target: &ClusterTarget, as_json: bool) -> Result<(), Failure> {
     let nodes = keys::gather(&target.connect().await?).await?;
     let nodes: Vec<NodeStatus> = nodes.into_iter().map(|(keys, status)| (keys.node, status)).collect();
-    output::print(&match as_json {
-        true => format!("{}\n", json!({ "nodes": nodes.iter().map(to_json).collect::<Vec<_>>() })),
-        false => to_text(&nodes),
+    output::print(&if as_json {
+        format!("{}\n", json!({ "nodes": nodes.iter().map(to_json).collect::<Vec<_>>() }))
+    } else {
+        to_text(&nodes)
     })?;
     let failed =
         nodes.iter().filter_map(|(node, status)| Some(format!("node {node}: {}", status.as_ref().err()?)));

@@ -43,9 +43,10 @@ pub(super) fn run(AssessArguments { source, json }: &AssessArguments) -> Result<
     display.clear();
     let as_json = || serde_json::to_string(&report).map(|json| json + "\n").map_err(Failure::running);
     output::print(&if *json { as_json()? } else { text(&report) })?;
-    match report.assessment.obstacles.iter().any(|obstacle| obstacle.blocks) {
-        true => Err(Failure::running("the migration cannot succeed until its problems are solved")),
-        false => Ok(()),
+    if report.assessment.obstacles.iter().any(|obstacle| obstacle.blocks) {
+        Err(Failure::running("the migration cannot succeed until its problems are solved"))
+    } else {
+        Ok(())
     }
 }
 

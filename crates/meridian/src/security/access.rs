@@ -7,7 +7,7 @@ use meridian_security::secret_file::SecretFile;
 
 use super::tls::{dialer, note_expiries};
 use crate::{
-    config::{NodeTls, cluster_secrets, path, read_cluster_secret},
+    config::{NodeTls, path, read_cluster_secret, secrets_in},
     failure::Failure,
     shell::word,
 };
@@ -170,9 +170,7 @@ impl AdminAccess {
         }
         let secret =
             read_cluster_secret("--cluster-secret", &self.cluster_secret, &self.cluster_secret_file)?;
-        Ok(dialer.bearing(
-            cluster_secrets(&secret).first().map(|secret| Bearer::secret(secret)).unwrap_or_default(),
-        ))
+        Ok(dialer.bearing(secrets_in(&secret).next().map(Bearer::secret).unwrap_or_default()))
     }
 }
 

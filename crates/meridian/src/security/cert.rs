@@ -112,9 +112,10 @@ fn host(text: &str) -> Result<String, String> {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.*".contains(&byte);
         !text.is_empty() && text.bytes().all(fits) && text.bytes().any(|byte| byte != b'.')
     };
-    match text.parse::<IpAddr>().is_ok() || is_name(text) {
-        true => Ok(text.to_owned()),
-        false => Err("write a host name or an IP address, without a port, like 10.0.0.1".to_owned()),
+    if text.parse::<IpAddr>().is_ok() || is_name(text) {
+        Ok(text.to_owned())
+    } else {
+        Err("write a host name or an IP address, without a port, like 10.0.0.1".to_owned())
     }
 }
 

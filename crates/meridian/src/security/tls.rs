@@ -13,7 +13,7 @@ use meridian_security::certificate_reload;
 use tokio::signal::unix::Signal;
 
 use crate::{
-    config::{Config, NodeTls, ProcessRole, cluster_secrets},
+    config::{Config, NodeTls, ProcessRole, secrets_in},
     failure::Failure,
     output,
 };
@@ -57,8 +57,11 @@ impl Tls {
                 "tls_client_ca is the same as node_ca: every client with a certificate can administer the cluster"
             );
         }
-        let bearer = cluster_secrets(&config.cluster_secret).first().map(|secret| Bearer::secret(secret));
-        Ok(Tls { clients: clients.filter(|_| serves), dialer: dialer.bearing(bearer.unwrap_or_default()) })
+        let bearer = secrets_in(&config.cluster_secret).next().map(Bearer::secret);
+        Ok(Tls {
+            clients: if serves { clients } else { None },
+            dialer: dialer.bearing(bearer.unwrap_or_default()),
+        })
     }
 
     /// All credentials that are in use.

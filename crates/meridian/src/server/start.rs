@@ -29,7 +29,7 @@ use tokio::{signal::unix::Signal, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::{ClientTopology, Config, ProcessRole, ProtectedMode, cluster_secrets},
+    config::{ClientTopology, Config, ProcessRole, ProtectedMode, secrets_in},
     failure::Failure,
     key,
     security::{audit, tls::Tls},
@@ -81,9 +81,10 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
         let audit = audit::of(config, keys.clone());
         let context =
             StartContext { config, config_file: file, tls: &tls, telemetry: &telemetry, keys, audit, stop };
-        let end = match config.has_role(ProcessRole::Node) {
-            true => run_node(&context, places, key_hangups).await,
-            false => run_proxy(&context, key_hangups).await,
+        let end = if config.has_role(ProcessRole::Node) {
+            run_node(&context, places, key_hangups).await
+        } else {
+            run_proxy(&context, key_hangups).await
         };
         if let Some(traces) = traces {
             traces.flush().await;
@@ -144,9 +145,10 @@ async fn run_node(
     let listener = sockets::listen(sockets::resolve("listen", &config.listen).await?[0]).await?;
     let bound = listener.local_addr().map_err(Failure::running)?;
     let address = addresses::of_node(config, bound).await?;
-    let clients = match config.has_role(ProcessRole::Proxy) {
-        true => Some(addresses::for_clients(config, &address).await?),
-        false => None,
+    let clients = if config.has_role(ProcessRole::Proxy) {
+        Some(addresses::for_clients(config, &address).await?)
+    } else {
+        None
     };
     let ordered = watch::Sender::new(None);
     let drills = breakable(tls, &ordered);
@@ -168,10 +170,13 @@ async fn run_node(
         timing: Timing::at_least(config.round_trip.0),
         dialer: tls.dialer.clone(),
         client_tls: tls.clients.clone(),
-        secrets: Secrets::new(&cluster_secrets(&config.cluster_secret), config.cluster_secret_optional),
+        secrets: Secrets::new(
+            &secrets_in(&config.cluster_secret).collect::<Vec<_>>(),
+            config.cluster_secret_optional,
+        ),
         is_protected: config.protected_mode != ProtectedMode::No
             && !bound.ip().to_canonical().is_loopback()
-            && cluster_secrets(&config.cluster_secret).is_empty()
+            && config.cluster_secret.is_empty()
             && !tls.dialer.tls().is_some_and(|tls| tls.is_required()),
         limits: LogLimits {
             spool_bytes: config.archive_spool.0,

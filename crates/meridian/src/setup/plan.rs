@@ -107,12 +107,10 @@ pub(super) fn host(text: &str) -> Result<String, String> {
     let is_label = |part: &str| !part.contains('.') && label(part).is_ok_and(|label| label == part);
     let is_numeric =
         name.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
-    match name.len() <= HOST_BYTES_MAX && name.split('.').all(is_label) && !is_numeric {
-        true => Ok(name),
-        false => {
-            Err("write a host name or an IP address, without a scheme or a port, like kv.example.com"
-                .to_owned())
-        }
+    if name.len() <= HOST_BYTES_MAX && name.split('.').all(is_label) && !is_numeric {
+        Ok(name)
+    } else {
+        Err("write a host name or an IP address, without a scheme or a port, like kv.example.com".to_owned())
     }
 }
 
@@ -120,14 +118,13 @@ pub(super) fn host(text: &str) -> Result<String, String> {
 fn label(text: &str) -> Result<String, String> {
     let text = text.trim();
     let fits = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    match fits
-        && text.len() <= LABEL_BYTES_MAX
-        && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+    if fits && text.len() <= LABEL_BYTES_MAX && text.starts_with(|first: char| first.is_ascii_alphanumeric())
     {
-        true => Ok(text.to_owned()),
-        false => Err(format!(
+        Ok(text.to_owned())
+    } else {
+        Err(format!(
             "a region or zone has 1 to {LABEL_BYTES_MAX} letters, digits and dashes, like 10.0.0.1=fra/a"
-        )),
+        ))
     }
 }
 
@@ -143,12 +140,10 @@ pub(super) fn destination(text: &str) -> Result<String, String> {
     }
     // The path becomes a line of a systemd unit.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+-./=@_".contains(&byte);
-    match text.len() <= 1024 && (is_bucket || text.starts_with('/') && text.bytes().all(is_plain)) {
-        true => Ok(text.to_owned()),
-        false => {
-            Err("write s3://BUCKET/PREFIX, or an absolute path of letters, digits, dots and dashes"
-                .to_owned())
-        }
+    if text.len() <= 1024 && (is_bucket || text.starts_with('/') && text.bytes().all(is_plain)) {
+        Ok(text.to_owned())
+    } else {
+        Err("write s3://BUCKET/PREFIX, or an absolute path of letters, digits, dots and dashes".to_owned())
     }
 }
 

@@ -149,9 +149,10 @@ pub(super) fn environment(plan: &Plan) -> Result<Option<String>, Failure> {
         return Ok(None);
     }
     let lines = S3_VARIABLES.iter().filter_map(|name| Some((name, value(name)?))).map(|(name, value)| {
-        match value.contains(|character: char| character == '\'' || character.is_control()) {
-            true => Err(Failure::usage(format!("{name} has a quotation mark or a control character"))),
-            false => Ok(format!("{name}='{value}'\n")),
+        if value.contains(|character: char| character == '\'' || character.is_control()) {
+            Err(Failure::usage(format!("{name} has a quotation mark or a control character")))
+        } else {
+            Ok(format!("{name}='{value}'\n"))
         }
     });
     lines.collect::<Result<_, _>>().map(Some)

@@ -50,7 +50,9 @@ impl Cluster {
     fn pass(&mut self, seconds: u64, reporting: &[usize]) {
         for _ in 0..seconds {
             self.steady += SECOND;
-            reporting.iter().for_each(|node| self.report(*node));
+            for node in reporting.iter() {
+                self.report(*node);
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use meridian_proto::{
     meta::{DatabaseLoad, ForgetDatabase, ProcessUsage, RecordUsage, TokenUse, command::Kind},
 };
 use meridian_rt::clock::{self, Instant};
-use meridian_topology::{DatabaseId, DatabasePage, Feature, Month};
+use meridian_topology::{DatabaseId, DatabasePage, Month};
 
 use super::{Control, ControlContext, ControlError};
 use crate::{
@@ -63,11 +63,10 @@ impl Control {
     /// The usage history of a month.
     ///
     /// # Errors
-    /// If this node is not the meta leader, or a node runs a version that keeps no history.
+    /// If this node is not the meta leader.
     pub fn usage(&self, request: &ListUsageRequest) -> Result<ListUsageResponse, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        map.format.require(Feature::UsageHistory)?;
         let now_ms = self.shared.billing_time_ms();
         let month = request.month.map_or(Month::at(now_ms), Month).min(Month::LAST);
         let name = Some(&*request.name).filter(|name| !name.is_empty());
@@ -125,9 +124,8 @@ impl ControlContext {
     }
 
     async fn try_account(&self) -> Result<(), ControlError> {
-        let map = Arc::clone(&self.machine.map().borrow());
         // A wrong clock of this node must not decide the hour. The next reports establish the cluster time.
-        let Some(at_ms) = self.time_ms().filter(|_| map.format.has(Feature::Databases)) else {
+        let Some(at_ms) = self.time_ms() else {
             return Ok(());
         };
         let (record, uses, gone) = {
@@ -147,10 +145,10 @@ impl ControlContext {
                 })
             });
             loads.uses.prune(&map);
-            let is_due = map.format.has(Feature::AccessRules) && loads.are_uses_due(Instant::now());
+            let is_due = loads.are_uses_due(Instant::now());
             (record, if is_due { loads.uses.list() } else { Vec::new() }, gone)
         };
-        let silent_counters_max = map.format.has(Feature::LoadReports).then_some(SILENT_COUNTERS_MAX);
+        let silent_counters_max = Some(SILENT_COUNTERS_MAX);
         let record = (record.is_some() || !uses.is_empty()).then(|| {
             Kind::RecordUsage(RecordUsage { uses, at_ms, silent_counters_max, ..record.unwrap_or_default() })
         });

@@ -4,7 +4,6 @@ use meridian_proto::{
     admin::{ListEventsRequest, ListEventsResponse},
     meta::{RecordFindings, RecordedFinding, command::Kind},
 };
-use meridian_topology::Feature;
 
 use super::{Control, ControlError};
 
@@ -24,14 +23,13 @@ impl Control {
         self.shared.machine.with_journal(|journal| journal.last_finding_ms())
     }
 
-    /// Records the findings that hold, unless they are recorded already or the cluster's format keeps none.
+    /// Records the findings that hold, unless they are recorded already .
     ///
     /// # Errors
     /// As [`Control::propose`].
     pub async fn record_findings(&self, record: RecordFindings) -> Result<(), ControlError> {
         self.check_leads()?;
-        let is_kept = self.shared.machine.map().borrow().format.has(Feature::Journal);
-        if is_kept && self.shared.machine.with_journal(|journal| journal.differs_from(&record)) {
+        if self.shared.machine.with_journal(|journal| journal.differs_from(&record)) {
             self.propose(Kind::RecordFindings(record)).await?;
         }
         Ok(())

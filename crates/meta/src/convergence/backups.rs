@@ -148,12 +148,12 @@ impl ClusterModel {
                     TestedBackup { name: job.to_string(), taken_ms: self.time_ms, test_ms: 1, archive_error };
                 let range = RestorableRange { from_ms: age, until_ms: self.time_ms, is_growing: results > 1 };
                 let ranges = self.map().databases.keys().map(|id| (*id, range)).collect();
-                let databases = self.map().databases.keys().filter(|_| results > 0).map(|id| {
-                    match (id.0 + results) % 4 {
-                        0 => (*id, BackupResult::CopyFailed("copy".to_owned())),
-                        1 => (*id, BackupResult::TestFailed("test".to_owned())),
-                        _ => (*id, BackupResult::Tested(tested.clone())),
-                    }
+                let copied: Vec<_> =
+                    if results > 0 { self.map().databases.keys().collect() } else { Vec::new() };
+                let databases = copied.into_iter().map(|id| match (id.0 + results) % 4 {
+                    0 => (*id, BackupResult::CopyFailed("copy".to_owned())),
+                    1 => (*id, BackupResult::TestFailed("test".to_owned())),
+                    _ => (*id, BackupResult::Tested(tested.clone())),
                 });
                 let error = (results == 0).then(|| "job".to_owned());
                 let is_extra = self.time_ms.is_multiple_of(4);

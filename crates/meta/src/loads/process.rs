@@ -76,7 +76,9 @@ impl ReportedUsage {
     /// Records the figures of a database.
     pub(super) fn note(&mut self, usage: &DatabaseUsage, connections: u64) {
         let served = self.served.entry(usage.database).or_default();
-        if let Some((_, commands)) = self.window.as_mut().filter(|_| usage.commands > served.commands) {
+        if let Some((_, commands)) = self.window.as_mut()
+            && usage.commands > served.commands
+        {
             *commands.entry(usage.database).or_default() += usage.commands - served.commands;
         }
         *served = Served { commands: usage.commands.max(served.commands), connections };

@@ -14,7 +14,7 @@ pub(crate) fn cut(listed: &mut ListUsageResponse, page: &DatabasePage) {
     let is_wanted = |one: &DatabaseHistory| one.name > page.after && matches(&one.name, &one.project);
     let wanted = listed.databases.iter().filter(|one| is_wanted(one));
     let names: BTreeSet<&String> = wanted.map(|one| &one.name).collect();
-    let next = names.into_iter().nth(page.limit as usize).filter(|_| page.limit > 0).cloned();
+    let next = if page.limit > 0 { names.into_iter().nth(page.limit as usize).cloned() } else { None };
     let is_listed =
         |one: &DatabaseHistory| is_wanted(one) && next.as_ref().is_none_or(|next| one.name < *next);
     let (databases, others): (Vec<_>, Vec<_>) =

@@ -23,7 +23,7 @@ use std::{
 };
 
 use meridian_proto::meta::GroupRecord;
-use meridian_topology::{ClusterMap, Feature, NodeId, Relocation, ShardId};
+use meridian_topology::{ClusterMap, NodeId, Relocation, ShardId};
 
 use super::{NodeUsage, NodeUsages, Step, View};
 
@@ -50,7 +50,7 @@ pub(crate) fn note_former_leader(
     planned: Option<PlannedTransfer>,
 ) {
     let shard = ShardId(group.shard);
-    let Some(info) = map.shards.get(&shard).filter(|_| map.format.has(Feature::FormerLeaders)) else {
+    let Some(info) = map.shards.get(&shard) else {
         return;
     };
     let leader = NodeId(group.leader);
@@ -63,7 +63,7 @@ pub(crate) fn note_former_leader(
             && map.is_active(*former)
             && region(former) != region(&leader)
     };
-    let former = info.former_leader.or(info.leader_hint.filter(|_| !is_planned)).filter(may_return);
+    let former = info.former_leader.or(if !is_planned { info.leader_hint } else { None }).filter(may_return);
     group.former_leader = Some(former.map_or(0, |node| node.0));
 }
 
@@ -187,9 +187,12 @@ fn best_transfers(
         let is_slow = |node: &NodeId| view.slow.contains(node);
         let is_indexing = |node: &NodeId| view.indexing.contains(&(*node, *shard));
         let moved = NodeUsage::of_leader(view.weight(*shard));
-        let imbalance = |node: &NodeId| match node == leader {
-            true => 0,
-            false => usages.imbalance_change(moved, Relocation { from: *leader, to: *node }),
+        let imbalance = |node: &NodeId| {
+            if node == leader {
+                0
+            } else {
+                usages.imbalance_change(moved, Relocation { from: *leader, to: *node })
+            }
         };
         let rank = |node: &NodeId| {
             (drawbacks(view, *shard, *node), is_indexing(node), imbalance(node) > 0, counts[node], *node)

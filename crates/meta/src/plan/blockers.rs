@@ -43,8 +43,6 @@ pub enum Problem {
     DataLost,
     /// The database needs another shard, but the cluster is at its shard limit.
     ShardLimit { there: usize, most: usize },
-    /// Slots can move only once all nodes are upgraded.
-    OldFormat,
     /// The target of a slot move has fewer working voters than the source.
     SmallTarget { copies: usize, needed: usize, cause: Cause },
     /// This node is the best place for a new replica or for arriving slots, and lacks the memory.
@@ -168,7 +166,6 @@ impl Problem {
             Problem::EmptyRegion { .. } => "empty_region",
             Problem::DataLost => "data_lost",
             Problem::ShardLimit { .. } => "shard_limit",
-            Problem::OldFormat => "old_format",
             Problem::NoRoom(_) => "no_room",
             Problem::ShardQuota => "shard_quota",
             Problem::MoveRefused(_) => "move_refused",
@@ -206,7 +203,6 @@ impl Problem {
             Problem::ShardLimit { there, most } => {
                 format!("waits for a shard: the cluster has {there} shards and can have {most}")
             }
-            Problem::OldFormat => "moves only once all nodes run this version".to_owned(),
             Problem::SmallTarget { copies, needed, cause } => {
                 format!("does not move to a shard with {copies} of {needed} replicas: {}", cause.text(map))
             }
@@ -249,7 +245,6 @@ impl Problem {
             Problem::RegionLoss { region, .. } => format!("Start a node in another region than {region}"),
             Problem::DataLost => data_loss_remedy(database),
             Problem::ShardLimit { .. } => "Add a node, or lower --spread".to_owned(),
-            Problem::OldFormat => "Upgrade or remove the nodes that `meridian status` names".to_owned(),
             Problem::NoRoom(node) => {
                 let place =
                     map.nodes.get(node).map(|node| format!(" in {}", node.region)).unwrap_or_default();

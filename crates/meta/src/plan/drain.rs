@@ -13,7 +13,7 @@ pub fn loss_by_drain(map: &ClusterMap, nodes: &[u64]) -> Option<String> {
         node.state = NodeState::Drained;
     }
     // The cluster rejects a change that leaves no active node, so that case needs no warning.
-    loss(map, &after).filter(|_| !after.regions().is_empty())
+    if after.regions().is_empty() { None } else { loss(map, &after) }
 }
 
 /// Describes the first shard that would have less redundancy under the map `after` than under `before`, and counts the

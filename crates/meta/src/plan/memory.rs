@@ -110,7 +110,11 @@ impl SlotTransfer {
 
     /// The bytes that the target has imported.
     pub(crate) fn copied_bytes(&self, view: &View<'_>) -> u64 {
-        self.sizes(view, self.to).filter(|_| self.is_begun).map_or(0, |sizes| bytes_in(sizes, &self.runs))
+        if self.is_begun {
+            self.sizes(view, self.to).map_or(0, |sizes| bytes_in(sizes, &self.runs))
+        } else {
+            0
+        }
     }
 
     /// Whether the slots may move in several steps, between which the database has one shard more.
@@ -141,9 +145,10 @@ impl<'v> NodeRoom<'v> {
         for transfer in room.transfers.iter().filter(|transfer| transfer.is_begun) {
             let bytes = transfer.bytes(view);
             for node in view.map.shards.get(&transfer.to).into_iter().flat_map(|info| info.replicas.keys()) {
-                match view.holds(*node, transfer.from) {
-                    true => add(&mut room.duplicates, *node, bytes),
-                    false => add(&mut room.held, *node, bytes.saturating_sub(transfer.copied_bytes(view))),
+                if view.holds(*node, transfer.from) {
+                    add(&mut room.duplicates, *node, bytes)
+                } else {
+                    add(&mut room.held, *node, bytes.saturating_sub(transfer.copied_bytes(view)))
                 }
             }
         }
@@ -174,7 +179,10 @@ impl<'v> NodeRoom<'v> {
     /// Whether a node has a replica of a shard, or room for one. A cache may become as full as on the nodes that hold it.
     pub(super) fn fits_replica(&self, shard: ShardId, node: NodeId) -> bool {
         let size = self.view.size(shard);
-        let Some(capacity) = self.capacity(node).filter(|_| !self.view.holds(node, shard)) else {
+        if self.view.holds(node, shard) {
+            return true;
+        }
+        let Some(capacity) = self.capacity(node) else {
             return true;
         };
         let share = |holder: &NodeId| Some(permille(self.held(*holder), self.capacity(*holder)?));
@@ -195,10 +203,11 @@ impl<'v> NodeRoom<'v> {
     fn step_bytes(&self, from: ShardId, node: NodeId) -> u64 {
         let Some(capacity) = self.capacity(node) else { return u64::MAX };
         let free = capacity.saturating_sub(self.held(node));
-        match self.view.holds(node, from) {
-            true => (capacity / STEP_DIVISOR + free / 2)
-                .saturating_sub(self.duplicates.get(&node).copied().unwrap_or(0)),
-            false => free.saturating_sub(capacity / MARGIN_DIVISOR).max(capacity / NEGLIGIBLE_DIVISOR),
+        if self.view.holds(node, from) {
+            (capacity / STEP_DIVISOR + free / 2)
+                .saturating_sub(self.duplicates.get(&node).copied().unwrap_or(0))
+        } else {
+            free.saturating_sub(capacity / MARGIN_DIVISOR).max(capacity / NEGLIGIBLE_DIVISOR)
         }
     }
 
@@ -224,9 +233,10 @@ impl<'v> NodeRoom<'v> {
     /// The room that a transfer needs on a node at once; `None` until its sizes are reported.
     fn least_step(&self, transfer: &SlotTransfer, node: NodeId) -> Option<u64> {
         let sizes = transfer.sizes(&self.view, transfer.from)?;
-        match self.view.holds(node, transfer.from) && transfer.is_divisible(self.view.map) {
-            true => sized_runs(sizes, &transfer.runs).map(|(_, bytes)| bytes).max(),
-            false => Some(bytes_in(sizes, &transfer.runs)),
+        if self.view.holds(node, transfer.from) && transfer.is_divisible(self.view.map) {
+            sized_runs(sizes, &transfer.runs).map(|(_, bytes)| bytes).max()
+        } else {
+            Some(bytes_in(sizes, &transfer.runs))
         }
     }
 

@@ -85,7 +85,7 @@ pub fn review(view: &View<'_>, stalls: &Stalls) -> Review {
             NextStep::Done => None,
             NextStep::Blocked(problem) => Some(problem),
             NextStep::Step(_) | NextStep::Waiting(_) => {
-                let stalled = stalls.moves.get(id).filter(|_| database.moving.is_some());
+                let stalled = if database.moving.is_some() { stalls.moves.get(id) } else { None };
                 stalled
                     .cloned()
                     .map(Problem::Stalled)

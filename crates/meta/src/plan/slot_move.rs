@@ -1,6 +1,6 @@
 //! Decides whether the next step of a database's slot move ([`next_slots`]) can be taken now.
 
-use meridian_topology::{DatabaseId, Feature};
+use meridian_topology::DatabaseId;
 
 use super::{
     Assessment, NextStep, NodeRoom, Problem, SlotStep, SlotTransfer, View, next_slots, review::quorum_problem,
@@ -16,9 +16,6 @@ pub fn next_slot_move_step(view: &View<'_>, shards: &Assessment, id: DatabaseId)
         return NextStep::Waiting("a move");
     }
     let Some(step) = next_slots(view.map, id) else { return NextStep::Done };
-    if !view.map.format.has(Feature::StreamedMoves) {
-        return NextStep::Blocked(Problem::OldFormat);
-    }
     let Some(ref transfer @ SlotTransfer { from, to, .. }) = SlotTransfer::of(view.map, id) else {
         let (there, most) = view.map.shard_limit();
         return if there < most {

@@ -38,7 +38,9 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, WantedMembers> {
     let mut spread = ReplicaPlacer::new(view);
     let mut shards: Vec<_> = groups(view).map(|shard| (shard, spread.keep(shard))).collect();
     for (shard, voters) in &shards {
-        spread.count(voters.iter().filter(|_| shard.counts()));
+        if shard.counts() {
+            spread.count(voters.iter());
+        }
     }
     // A change of this order may take a begun move's node for another shard, so only the magnitudes count.
     shards.sort_by_key(|(ShardVoters { weight, .. }, _)| {
@@ -72,7 +74,9 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, WantedMembers> {
         while spread.improve(shard, &mut voters) {}
         let readers = spread.readers(shard, &voters);
         spread.count(readers.iter());
-        readers.iter().for_each(|node| spread.reserve(shard, *node));
+        for node in readers.iter() {
+            spread.reserve(shard, *node);
+        }
         let lacks_room = spread.lacks_room.take();
         members.insert(
             shard.id,
@@ -233,11 +237,12 @@ impl<'a> ReplicaPlacer<'a> {
     /// The usage that a node gains with a replica of the shard, and with the slots that are due there.
     fn gain(&self, shard: ShardVoters<'_>, node: NodeId) -> NodeUsage {
         let memory_bytes = self.view.size(shard.id).saturating_add(self.room.arriving(shard.id, node));
-        match shard.info.replicas.contains_key(&node) {
-            true => NodeUsage::default(),
-            false => NodeUsage::of_replica(
+        if shard.info.replicas.contains_key(&node) {
+            NodeUsage::default()
+        } else {
+            NodeUsage::of_replica(
                 shard.weight.combine(Weight { memory_bytes, ..Weight::default() }, u64::max),
-            ),
+            )
         }
     }
 

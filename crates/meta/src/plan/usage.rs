@@ -100,7 +100,9 @@ impl NodeUsages {
             let weight = view.weight(*shard);
             info.replicas.keys().for_each(|node| usages.add(*node, NodeUsage::of_replica(weight)));
             let leader = view.busy.get(shard).copied().flatten().or(info.leader_hint);
-            leader.into_iter().for_each(|node| usages.add(node, NodeUsage::of_leader(weight)));
+            for node in leader.into_iter() {
+                usages.add(node, NodeUsage::of_leader(weight));
+            }
             // A replica that is being replaced counts once.
             let most = view.map.requested_voters(&info.placement) + info.placement.read_regions.len();
             let replicas = std::iter::repeat_n(NodeUsage::of_replica(weight), info.replicas.len().min(most));

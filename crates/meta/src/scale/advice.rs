@@ -53,7 +53,8 @@ impl TrialCluster {
         for (shard, info) in situation.shards() {
             let size = situation.view.size(shard);
             let is_large = |bytes: u64| map.memory_permille(info, bytes) >= SHARD_MEMORY_PERMILLE_MAX;
-            let mut databases = map.databases.on(shard).filter(|_| is_large(size));
+            let large: Vec<_> = if is_large(size) { map.databases.on(shard).collect() } else { Vec::new() };
+            let mut databases = large.into_iter();
             if info.exclusive {
                 let further = databases
                     .find_map(|(_, one)| Some(one.limits.auto_spread?.max().saturating_sub(one.spread)));
@@ -73,7 +74,9 @@ impl TrialCluster {
             // The largest database stays, and the others fill new shards to half of the limit.
             sizes.pop();
             let mut part = 0;
-            while let Some(bytes) = sizes.pop().filter(|_| is_large(trial.memory.sizes[&shard])) {
+            while let Some(bytes) = sizes.pop()
+                && is_large(trial.memory.sizes[&shard])
+            {
                 part += bytes;
                 if sizes.last().is_none_or(|next| is_large(2 * (part + next))) {
                     trial.split_off(shard, std::mem::take(&mut part));

@@ -82,10 +82,7 @@ let Overload { load, excess, state } = overload(situation, shard, [Excess::Time,
         if situation.has_failed(shard) || by_weights && situation.is_cooling_down(id) {
             return None;
         }
-        let target = match is_at_rest(situation.view.map, id, shard) {
-            true => target(situation, (shard, &load, excess), (id, parts[&id]), by_weights),
-            false => Err("the database is being restored or migrated".to_owned()),
-        };
+        let target = if is_at_rest(situation.view.map, id, shard) { target(situation, (shard, &load, excess), (id, parts[&id]), by_weights) } else { Err("the database is being restored or migrated".to_owned()) };
         Some(about(match target {
             Ok(to) => {
                 let reason = format!("{state}, and the database caused {} of that", percent(share));
@@ -143,14 +140,13 @@ fn leaving(
     let has_neighbours =
         |heavy: DatabaseId| parts.keys().any(|other| *other != heavy && situation.figures.is_active(*other));
     let least = if is_short && excess == Excess::Memory { 1 } else { 125 };
-    match (least..=875).contains(&share) {
-        true => Some((id, share)),
-        false => {
-            // The move does not relieve such a database, but its neighbours no longer wait for it.
-            let (id, part) =
-                parts.iter().find(|(_, part)| excess == Excess::Time && amount(**part) > total / 2)?;
-            has_neighbours(*id).then(|| (*id, meridian_topology::permille(amount(*part), total)))
-        }
+    if (least..=875).contains(&share) {
+        Some((id, share))
+    } else {
+        // The move does not relieve such a database, but its neighbours no longer wait for it.
+        let (id, part) =
+            parts.iter().find(|(_, part)| excess == Excess::Time && amount(**part) > total / 2)?;
+        has_neighbours(*id).then(|| (*id, meridian_topology::permille(amount(*part), total)))
     }
 }
 

@@ -195,7 +195,9 @@ impl LoadHistory {
             let sum = parts.entry(*id).or_default();
             *sum = sum.combine(*part, u64::saturating_add);
         }
-        parts.values_mut().for_each(|part| *part = divided(*part, reports));
+        for part in parts.values_mut() {
+            *part = divided(*part, reports);
+        }
         Some(RecentLoad {
             mean: Weight {
                 memory_bytes: steps.clone().map(|step| step.sum.memory_bytes).min()?,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use meridian_proto::admin::{Maxmemory, ReplicaSize, ReportRequest, SlotSizes};
 use meridian_rt::clock::Instant;
-use meridian_topology::{ClusterMap, DatabaseId, Feature, NodeCapacity, NodeId, ReplicaRole, ShardId};
+use meridian_topology::{ClusterMap, DatabaseId, NodeCapacity, NodeId, ReplicaRole, ShardId};
 
 use super::history::REPORT_TTL;
 use crate::plan::MemoryFigures;
@@ -24,17 +24,11 @@ struct MemoryReport {
 
 impl MemoryReports {
     pub(super) fn note(&mut self, report: &ReportRequest, at: Instant) {
-        // Release 0.6 reports only the shards that a node leads.
-        let led = report.loads.iter().map(|load| ReplicaSize {
-            shard: load.shard,
-            memory_bytes: load.memory_bytes,
-            is_filling: false,
-        });
         let known = MemoryReport {
             at,
             capacity: NodeCapacity { cores: report.cores, memory_bytes: report.memory_limit_bytes },
             maxmemory: report.maxmemory,
-            replicas: report.replicas.iter().copied().chain(led).collect(),
+            replicas: report.replicas.clone(),
             slots: report.slot_sizes.clone(),
         };
         self.0.retain(|_, earlier| at <= earlier.at + REPORT_TTL);
@@ -89,8 +83,7 @@ impl MemoryReports {
                     .get(node)
                     .is_some_and(|report| report.replicas.iter().all(|replica| replica.shard != shard.0))
             };
-            let unreported =
-                info.replicas.keys().filter(lacks).filter(|_| map.format.has(Feature::StreamedMoves));
+            let unreported = info.replicas.keys().filter(lacks);
             figures.filling.extend(unreported.map(|node| ((*node, *shard), 0)));
         }
         figures

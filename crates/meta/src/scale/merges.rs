@@ -21,7 +21,10 @@ fn merge(
     reason: String,
 ) -> Option<(ScalingDecision, Weight)> {
     let memory = |shard| situation.history.memory_bytes(shard, situation.now);
-    let memory_bytes = memory(to).and(memory(from)).filter(|_| !situation.has_failed(from))?;
+    if situation.has_failed(from) {
+        return None;
+    }
+    let memory_bytes = memory(to).and(memory(from))?;
     let moved = Weight { memory_bytes, ..situation.view.map.scaling_of(from).weight };
     let merge = decision(ScalingAction::MergeShards, ScalingOutcome::Running, from, reason);
     Some((

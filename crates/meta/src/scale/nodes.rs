@@ -143,9 +143,12 @@ fn narrow(
         let imbalance = usages.imbalance_change(moved, between);
         let after = usages.permille_with(to, resource, moved);
         let helps = imbalance < 0 && after >= low + GAIN_PERMILLE_MIN && after + UNEVEN_PERMILLE / 2 <= high;
-        let is_possible = || match is_leader_move {
-            true => plan::may_pin_leader(&situation.view, shard, to) && !situation.has_failed(shard),
-            false => usages.has_spare_memory(moved, between) && situation.may_relocate(shard, info, between),
+        let is_possible = || {
+            if is_leader_move {
+                plan::may_pin_leader(&situation.view, shard, to) && !situation.has_failed(shard)
+            } else {
+                usages.has_spare_memory(moved, between) && situation.may_relocate(shard, info, between)
+            }
         };
         (helps && is_possible()).then_some((imbalance, weight.memory_bytes, shard))
     });

@@ -36,7 +36,10 @@ pub(super) fn due(situation: &Situation<'_>) -> Vec<QuotaDivision> {
             let shards = database.slots.shards();
             let quotas = shards.iter().map(|shard| {
                 let is_current = situation.history.has_settled_size(*shard, situation.now);
-                let bytes = situation.figures.memory_bytes(id, *shard).filter(|_| is_current)?;
+                if !is_current {
+                    return None;
+                }
+                let bytes = situation.figures.memory_bytes(id, *shard)?;
                 let size =
                     u128::from(bytes) * u128::from(WHOLE) / u128::from(database.limits.total_memory_bytes);
                 Some(ShardQuota {
@@ -58,9 +61,12 @@ pub(super) fn due(situation: &Situation<'_>) -> Vec<QuotaDivision> {
 
 /// New shares, if the present ones exceed the quota, or a shard has less than half of the room that it should have.
 fn divide(shards: &[ShardQuota], evicts: bool) -> Option<Vec<u64>> {
-    let need = |one: &ShardQuota| match evicts && one.size + GAIN_MIN >= one.share {
-        true => one.size.max(one.by_slots.min(one.size + CACHE_STEP)),
-        false => one.size,
+    let need = |one: &ShardQuota| {
+        if evicts && one.size + GAIN_MIN >= one.share {
+            one.size.max(one.by_slots.min(one.size + CACHE_STEP))
+        } else {
+            one.size
+        }
     };
     let needed: u64 = shards.iter().map(need).sum();
     let share = |one: &ShardQuota| {

@@ -51,7 +51,7 @@ fn judge(
             has_most
                 .then(|| objection("most_shards", "the database has the most shards that its spread allows"))
         })
-        .or_else(|| of_commands().filter(|_| !is_by_size))
+        .or_else(|| if is_by_size { None } else { of_commands() })
         .or_else(|| of_nodes(situation, shard, moved, excess));
     let about = |outcome, reason| ScalingDecision {
         database: Some(id.0),

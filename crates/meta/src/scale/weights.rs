@@ -80,5 +80,9 @@ fn weigh(
         return (weight, peak_ms);
     }
     let lower = peak.filter(|peak| exceeds(busy(weight), busy(*peak), BUSY_CHANGE_MIN));
-    lower.filter(|_| !situation.is_within(peak_ms, periods.peak())).map_or((weight, peak_ms), with_times)
+    if !situation.is_within(peak_ms, periods.peak()) {
+        lower.map_or((weight, peak_ms), with_times)
+    } else {
+        (weight, peak_ms)
+    }
 }

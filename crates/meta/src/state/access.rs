@@ -1,22 +1,28 @@
-//! Handles the fields that format 5 adds to existing commands: token descriptions, allow-lists, recovery objectives,
-//! budgets, the usage history and node secrets.
+//! Completes the tokens and limits of a command, and applies the limits.
 
 use meridian_proto::meta::{self, change_administrators::Change, command::Kind};
 use meridian_topology::{Feature, Limits};
 
 use super::{CommandRejection, MetaState};
 
+/// The descriptions of the tokens that a command creates or changes.
+pub(super) fn tokens_of(kind: &mut Kind) -> Vec<&mut Option<meta::Token>> {
+    match kind {
+        Kind::ChangeUsers(command) => command.changes.iter_mut().map(|user| &mut user.token).collect(),
+        Kind::CreateDatabase(command) => command.users.iter_mut().map(|user| &mut user.token).collect(),
+        Kind::ChangeAdministrators(meta::ChangeAdministrators { change: Some(Change::Create(made)) }) => {
+            vec![&mut made.token]
+        }
+        _ => Vec::new(),
+    }
+}
+
 impl MetaState {
-    /// Stamps new tokens with their creation time. Before format 5, drops the new fields instead, as replicas of
-    /// earlier versions do.
+    /// Stamps new tokens with their creation time, and drops the fields that the cluster's format lacks.
     pub(super) fn fit_to_format(&self, kind: &mut Kind, time_ms: u64) {
-        self.fit_limits_to_format(kind);
-        let is_known = self.map.format.has(Feature::AccessRules);
+        self.fill_limits(kind);
         let has_origins = self.map.format.has(Feature::UserOrigins);
         let stamp = |token: &mut Option<meta::Token>| {
-            if !is_known {
-                return *token = None;
-            }
             let token = token.get_or_insert_default();
             token.created_ms.get_or_insert(time_ms);
             if !has_origins {
@@ -24,43 +30,14 @@ impl MetaState {
                 token.has_explicit_rights = false;
             }
         };
-        let limits = match kind {
-            Kind::ChangeUsers(command) => {
-                return command.changes.iter_mut().for_each(|user| stamp(&mut user.token));
-            }
-            Kind::ChangeAdministrators(meta::ChangeAdministrators { change: Some(Change::Create(made)) }) => {
-                return stamp(&mut made.token);
-            }
-            Kind::CreateDatabase(command) => {
-                command.users.iter_mut().for_each(|user| stamp(&mut user.token));
-                command.reads = command.reads.filter(|_| is_known);
-                &mut command.limits
-            }
-            Kind::SetDatabaseLimits(command) => &mut command.limits,
-            Kind::AddNode(meta::AddNode { node: Some(node), .. })
-            | Kind::AnnounceNode(meta::AnnounceNode { node: Some(node) })
-                if !is_known =>
-            {
-                return node.secret = 0;
-            }
-            Kind::RecordUsage(command) if !is_known => {
-                let usages = command.processes.iter_mut().flat_map(|process| &mut process.databases);
-                usages.for_each(|usage| usage.region_bytes = 0);
-                command.at_ms = 0;
-                return command.uses.clear();
-            }
-            _ => return,
-        };
-        if let Some(limits) = limits.as_mut().filter(|_| !is_known) {
-            (limits.allowed, limits.rpo_seconds, limits.rto_seconds) = (None, 0, 0);
-            limits.is_unarchived = false;
-            (limits.project, limits.budget, limits.budget_throttle) = (String::new(), 0, 0);
+        for token in tokens_of(kind) {
+            stamp(token);
         }
+        super::legacy::drop_later_fields(kind, self.map.format);
     }
 
-    /// Drops the limits that came after format 5 while the cluster's format lacks them. From then on, fills in the current
-    /// ones for a sender that does not know them.
-    fn fit_limits_to_format(&self, kind: &mut Kind) {
+    /// Fills in the current limits for a sender that does not know them.
+    fn fill_limits(&self, kind: &mut Kind) {
         let (name, limits) = match kind {
             Kind::CreateDatabase(command) => (&command.name, &mut command.limits),
             Kind::SetDatabaseLimits(command) => (&command.name, &mut command.limits),
@@ -69,32 +46,22 @@ impl MetaState {
         };
         let Some(limits) = limits else { return };
         let current = self.map.database_named(name).map(|(_, database)| &database.limits);
-        let total = limits.total_memory_bytes.or(current.map(|current| current.total_memory_bytes));
-        limits.total_memory_bytes = total.filter(|_| self.map.format.has(Feature::TotalMemory));
-        let mode = limits.cross_shard.or(current.map(|current| current.cross_shard as u32));
-        limits.cross_shard = mode.filter(|_| self.map.format.has(Feature::Transactions));
-        let bounds = limits.auto_spread.or(current.and_then(|current| current.auto_spread).map(Into::into));
-        limits.auto_spread = bounds.filter(|_| self.map.format.has(Feature::Scaling));
-        let work = limits.max_work.or(current.map(|current| current.max_work));
-        limits.max_work = work.filter(|_| self.map.format.has(Feature::WorkQuota));
+        limits.total_memory_bytes =
+            limits.total_memory_bytes.or(current.map(|current| current.total_memory_bytes));
+        limits.cross_shard = limits.cross_shard.or(current.map(|current| current.cross_shard as u32));
+        limits.auto_spread =
+            limits.auto_spread.or(current.and_then(|current| current.auto_spread).map(Into::into));
+        limits.max_work = limits.max_work.or(current.map(|current| current.max_work));
     }
 
-    /// Gives the databases that were spread before format 6 the cross-shard mode that they have behaved as.
-    pub(super) fn keep_spread_databases_refusing(&mut self) {
-        let spread = self.map.databases.iter().filter(|(_, database)| database.is_spread());
-        for id in spread.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.map
-                .databases
-                .update(id, |database| database.limits.cross_shard = meridian_topology::CrossShard::Refuse);
-        }
-    }
-
-    /// Sets a database's limits. A command without an allow-list keeps the current one and the other fields of
-    /// format 5, because earlier versions send none of them.
+    /// Sets a database's limits. A command without an allow-list keeps the current one and the other fields that
+    /// such entries lack.
     pub(super) fn set_limits(&mut self, command: meta::SetDatabaseLimits) -> Result<(), CommandRejection> {
         let keeps = command.limits.as_ref().is_none_or(|limits| limits.allowed.is_none());
         let mut limits = limits_of(command.limits)?;
-        if let Some((_, before)) = self.map.database_named(&command.name).filter(|_| keeps) {
+        if let Some((_, before)) = self.map.database_named(&command.name)
+            && keeps
+        {
             let Limits { rpo_seconds, rto_seconds, is_unarchived, budget, budget_throttle, .. } =
                 before.limits;
             limits = Limits {

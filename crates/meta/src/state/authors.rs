@@ -1,4 +1,4 @@
-//! Checks the authors of a command, and records the tokens and jobs that end with them. Since format 6.
+//! Checks the authors of a command, and records the tokens and jobs that end with them.
 
 use meridian_proto::meta::{self, change_job::Change as JobChange, command::Kind};
 use meridian_topology::{
@@ -52,7 +52,8 @@ impl MetaState {
             Author::User { database, name, .. } if *database == id && name != DEFAULT_USER => Some(name),
             _ => None,
         });
-        let Some(author) = author.filter(|_| self.map.format.has(Feature::UserOrigins)) else {
+        let author = if self.map.format.has(Feature::UserOrigins) { author } else { None };
+        let Some(author) = author else {
             return Ok(self.map.change_users(id, changes)?);
         };
         for change in changes.iter_mut().filter(|change| change.revision == 0) {

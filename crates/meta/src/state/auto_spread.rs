@@ -1,4 +1,4 @@
-//! Applies the splits and merges of databases with an automatic spread, and the divisions of their quotas. Since format 6.
+//! Applies the splits and merges of databases with an automatic spread, and the divisions of their quotas.
 //!
 //! A decision changes [`Database::spread`] by one and sets a [`SlotTarget`]. If the target ends early, by an administrator's
 //! placement or a lost shard, the planner reaches the spread as it does any other.
@@ -113,7 +113,7 @@ impl MetaState {
         Ok(())
     }
 
-    /// Up to format 6, ends the probation of a split that has done no harm.
+    /// Ends the probation of a split that has done no harm. Only replayed entries have one.
     pub(super) fn keep_split(&mut self, decision: &ScalingDecision) -> Result<(), CommandRejection> {
         let is_due = |id: &DatabaseId| {
             may_reshard(&self.map, *id) && self.map.databases[id].scaling.probation.is_some()

@@ -36,7 +36,7 @@ impl MetaState {
         let has_shared = command.spread == 0 && self.map.shared_shards(&placement).next().is_some();
         let next_shard = self.next_shard;
         let restore =
-            command.restore.filter(|_| command.closed && self.map.format.has(Feature::RestoreMarks));
+            if command.closed && self.map.format.has(Feature::RestoreMarks) { command.restore } else { None };
         let memory_bytes = if restore.is_some() { command.memory_bytes } else { 0 };
         let recorded = self.map.scaling.clone();
         if memory_bytes > 0 {
@@ -56,7 +56,9 @@ impl MetaState {
         }
         let is_closed = command.closed && self.map.format.has(Feature::Jobs);
         // Closed, each shard has the whole quota. The first division follows the opening.
-        let by_size = shards.iter().filter(|_| is_closed && command.quota_by_size);
+        let by_size: Vec<_> =
+            if is_closed && command.quota_by_size { shards.iter().collect() } else { Vec::new() };
+        let by_size = by_size.into_iter();
         let quota_shares = by_size.map(|shard| (*shard, WHOLE_QUOTA)).collect();
         let database = Database {
             uid,
@@ -96,8 +98,9 @@ impl MetaState {
         }
         let room =
             self.check_room(usize::try_from(spread.max(1)).unwrap_or(usize::MAX), self.owed_shards(None));
-        if let Some((full, _)) =
-            self.map.shared_shards(placement).next().filter(|_| spread == 0 && room.is_err())
+        if let Some((full, _)) = self.map.shared_shards(placement).next()
+            && spread == 0
+            && room.is_err()
         {
             return Ok(vec![full]);
         }
@@ -133,7 +136,9 @@ impl MetaState {
         let change = command.change.and_then(|change| change.try_into().ok());
         let change = change.ok_or(CommandRejection::Invalid("the change of the migration is invalid"))?;
         // Between two moves of a resharding, the database itself shows none.
-        if let Some(database) = self.map.databases.get(&id).filter(|_| next_slots(&self.map, id).is_some()) {
+        if let Some(database) = self.map.databases.get(&id)
+            && next_slots(&self.map, id).is_some()
+        {
             let moving = meridian_topology::LiveMigrationError::Moving(database.name.clone());
             return Err(ChangeDatabaseError::from(moving).into());
         }
@@ -146,7 +151,7 @@ impl MetaState {
         shards.into_iter().filter(|shard| !self.map.is_shared(id, *shard)).count()
     }
 
-    /// The number of shards still to be created for the spread of all databases but `except`. Zero before format 5.
+    /// The number of shards still to be created for the spread of all databases but `except`. Zero if unknown.
     pub(super) fn owed_shards(&self, except: Option<DatabaseId>) -> usize {
         let is_spread = |database: &Database| self.converges() && database.spread > 0 && !database.dropped;
         let others = self
@@ -295,9 +300,10 @@ impl MetaState {
             return;
         }
         let by_administrator = over.given_up && !command.arrived && !self.map.is_abandoned(over.from);
-        let stays = match self.converges() {
-            true => by_administrator || is_manual_move(before, &over) && command.arrived,
-            false => is_manual_move(before, &over) || !command.arrived,
+        let stays = if self.converges() {
+            by_administrator || is_manual_move(before, &over) && command.arrived
+        } else {
+            is_manual_move(before, &over) || !command.arrived
         };
         self.map.end_slot_move(id, command.version, command.arrived);
         if stays {
@@ -310,7 +316,7 @@ impl MetaState {
         self.advance_resharding(id);
     }
 
-    /// Cancels a database's slot move. From format 5 on, also cancels a resharding between two moves.
+    /// Cancels a database's slot move. Also cancels a resharding between two moves.
     pub(super) fn give_up(&mut self, id: DatabaseId) -> Result<(), CommandRejection> {
         if self.converges() && next_slots(&self.map, id).is_some() {
             self.stay(id);

@@ -1,4 +1,4 @@
-//! Tracks the durability of shards, and the losses that their leaders report. Since format 6.
+//! Tracks the durability of shards, and the losses that their leaders report.
 
 use meridian_proto::meta;
 use meridian_topology::{ClusterMap, Epoch, ShardDurability, WriteLoss};

@@ -81,7 +81,8 @@ fn shards(before: &ClusterMap, after: &ClusterMap) -> Vec<Event> {
     }
     let events = alike.into_iter().map(|((kind, nodes), shards)| {
         let kept_ms = shards.iter().map(|shard| after.shards[shard].durability.loss.kept_ms).min();
-        let detail = kept_ms.filter(|_| kind == EventKind::WritesLost).map(|kept_ms| kept_ms.to_string());
+        let detail =
+            if kind == EventKind::WritesLost { kept_ms.map(|kept_ms| kept_ms.to_string()) } else { None };
         let first_on =
             |shard: &ShardId| after.databases.on(*shard).filter(|(_, one)| !one.dropped).take(NAMES_MAX);
         let databases: BTreeMap<_, _> = shards.iter().flat_map(first_on).collect();

@@ -11,7 +11,7 @@ use meridian_topology::{ClusterMap, Consumption, Database, DatabaseId, Feature, 
 const MONTHS_KEPT: u32 = 13;
 /// Enough for the hours of 100 databases, or the days of 2,400. They take about 100 MB of memory.
 const PERIODS_MAX: usize = 1 << 20;
-/// Since format 6, the limit grows by this many for each database, up to four times, so that no month is deleted early.
+/// The limit grows by this many for each database, up to four times, so that no month is deleted early.
 const PERIODS_PER_DATABASE: usize = MONTHS_KEPT as usize + 1;
 /// Sizes count for at most this long between two records: a cluster that is down holds nothing in memory, and a clock
 /// may jump.

@@ -1,4 +1,4 @@
-//! Keeps the most recent events, and the findings that hold. Since format 6.
+//! Keeps the most recent events, and the findings that hold.
 //!
 //! Events follow from the log alone: from the differences between one map and the next, and between one record of
 //! findings and settings and the next.
@@ -140,15 +140,15 @@ impl Journal {
         if self.events.len() > EVENTS_MAX {
             let routine = || (0..self.events.len()).filter(|at| is_routine(&self.events[*at]));
             let crowds = format.has(Feature::RoutineEvents) && routine().count() > EVENTS_MAX / 2;
-            self.events.remove(routine().next().filter(|_| crowds).unwrap_or(0));
+            self.events.remove(if crowds { routine().next().unwrap_or(0) } else { 0 });
         }
     }
 
     pub(super) fn note_changes(&mut self, before: &ClusterMap, after: &ClusterMap, time_ms: u64) {
         if after.format.has(Feature::Journal) {
-            events::between(before, after)
-                .into_iter()
-                .for_each(|event| self.add(event, time_ms, after.format));
+            for event in events::between(before, after).into_iter() {
+                self.add(event, time_ms, after.format);
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! Handles shards that have lost all their replicas. Since format 5.
+//! Handles shards that have lost all their replicas.
 //!
 //! Such a shard is *abandoned*: it has no replicas any more, so the lost nodes can leave the map. Its slots stay
 //! unavailable until an administrator drops their database or accepts the loss, because an empty replacement would
@@ -22,7 +22,9 @@ impl MetaState {
         if let Some(alive) = shards.iter().find(|shard| !may_go(shard)) {
             return Err(CommandRejection::NotLost(*alive));
         }
-        shards.into_iter().for_each(|shard| self.abandon(shard));
+        for shard in shards.into_iter() {
+            self.abandon(shard);
+        }
         Ok(())
     }
 
@@ -55,14 +57,16 @@ impl MetaState {
         let shards = database.slots.shards();
         let lost: Vec<ShardId> =
             shards.iter().copied().filter(|shard| self.map.is_abandoned(*shard)).collect();
-        if let Some(moving) = database.moving.as_ref().filter(|_| !lost.is_empty()) {
+        if let Some(moving) = database.moving.as_ref()
+            && !lost.is_empty()
+        {
             return Err(SlotMoveError::Moving(name.to_owned(), moving.to).into());
         }
         // A shard that ever took part in a move of this database would reject its slots.
         let may_share = database.spread == 0 && database.version == 1 && shards.len() == 1;
         for from in lost {
             let ShardInfo { placement, exclusive, .. } = self.map.shards[&from].clone();
-            let shared = self.map.shared_shard(&placement, 0).filter(|_| may_share);
+            let shared = if may_share { self.map.shared_shard(&placement, 0) } else { None };
             let to = shared.unwrap_or_else(|| {
                 self.insert_shard(ShardInfo { placement, exclusive, ..ShardInfo::default() })
             });

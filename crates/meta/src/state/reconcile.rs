@@ -1,4 +1,4 @@
-//! Updates the state derived from the databases' desired state, after every change of the map. Since format 5.
+//! Updates the state derived from the databases' desired state, after every change of the map.
 //!
 //! This way no command has to know which other databases it unblocks.
 

@@ -1,4 +1,4 @@
-//! Carries the newest known map over into a recovered meta group. Since format 5.
+//! Carries the newest known map over into a recovered meta group.
 //!
 //! Nodes receive maps faster than a meta replica catches up, and act on them: they open shards and move slots. A
 //! recovered group that continued from an older map would make them delete surviving data.
@@ -14,14 +14,10 @@ use super::{AppliedMetaCommand, CommandRejection, MetaState};
 /// The lost entries may have given ids to nodes that still exist. This is twice the size of the largest cluster.
 const SKIPPED_NODE_IDS: u64 = 100;
 
-/// The log entry that makes a recovered meta group continue from `known`; `None` before format 5.
-pub fn adoption(known: &ClusterMap) -> Option<Bytes> {
-    known.format.has(Feature::LossRecovery).then(|| {
-        let kind = Some(Kind::AdoptMap(known.into()));
-        meta::Command { kind, format: known.format.number(), ..meta::Command::default() }
-            .encode_to_vec()
-            .into()
-    })
+/// The log entry that makes a recovered meta group continue from `known`.
+pub fn adoption(known: &ClusterMap) -> Bytes {
+    let kind = Some(Kind::AdoptMap(known.into()));
+    meta::Command { kind, format: known.format.number(), ..meta::Command::default() }.encode_to_vec().into()
 }
 
 impl MetaState {

@@ -1,4 +1,4 @@
-//! Applies the scaling mode, weights and decisions, and keeps the log of decisions. Since format 6.
+//! Applies the scaling mode, weights and decisions, and keeps the log of decisions.
 //!
 //! A decision only sets desired state, which the planner reaches also after a failover. Its outcome follows from the map.
 
@@ -167,7 +167,7 @@ impl MetaState {
             let Some(info) = self.map.shards.get_mut(&ShardId(weight.shard)) else { continue };
             let scaling = &mut info.scaling;
             (scaling.weight, scaling.peak_ms) = (weight.weight.unwrap_or_default().into(), weight.peak_ms);
-            scaling.leader = scaling.leader.or(info.leader_hint).filter(|_| weight.is_heavy);
+            scaling.leader = if weight.is_heavy { scaling.leader.or(info.leader_hint) } else { None };
         }
     }
 
@@ -202,7 +202,9 @@ impl MetaState {
         if decision.action() == ScalingAction::MoveDatabase && mode != ScalingMode::Paused {
             return self.begin_database_move(decision);
         }
-        if let Some(target) = auto_spread::target_of(decision).filter(|_| mode == ScalingMode::On) {
+        if let Some(target) = auto_spread::target_of(decision)
+            && mode == ScalingMode::On
+        {
             return self.begin_resharding(decision, target, time_ms);
         }
         let relocation @ Relocation { from, to } =
@@ -211,14 +213,15 @@ impl MetaState {
             && shard != ShardId::META
             && self.map.is_active(from)
             && self.map.is_active(to);
-        let info = self.map.shards.get_mut(&shard).filter(|_| is_allowed).ok_or(OUTDATED)?;
+        let info = if is_allowed { self.map.shards.get_mut(&shard) } else { None };
+        let info = info.ok_or(OUTDATED)?;
         let votes = |node: NodeId| info.voters().any(|voter| voter == node);
         match decision.action() {
             ScalingAction::MoveReplica
                 if info.replicas.contains_key(&from) && !info.replicas.contains_key(&to) =>
             {
                 info.scaling.relocation = Some(relocation);
-                // Up to format 6, this keeps the shard from being balanced by numbers.
+                // In replayed entries, this keeps the shard from being balanced by numbers.
                 info.scaling.leader = info.scaling.leader.or(info.leader_hint);
             }
             ScalingAction::MoveLeader if votes(to) && info.leader_hint == Some(from) && from != to => {
@@ -303,7 +306,10 @@ impl MetaState {
         let is_merge = matches!(decision.action(), ScalingAction::MergeShards | ScalingAction::UndoSplit);
         let is_alone = !is_merge && self.map.databases.count_using(ShardId(decision.to_shard)) == 1;
         let target = self.map.shards.get_mut(&ShardId(decision.to_shard));
-        if let Some(info) = target.filter(|_| result.is_ok() && decision.database.is_some()) {
+        if let Some(info) = target
+            && result.is_ok()
+            && decision.database.is_some()
+        {
             // The target has not seen the peak that caused the move. Without it, the database would return before its next one.
             let how = if is_alone { u64::max } else { u64::saturating_add };
             (info.scaling.weight, info.scaling.peak_ms) = (info.scaling.weight.combine(moved, how), time_ms);

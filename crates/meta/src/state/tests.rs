@@ -222,13 +222,10 @@ fn change_user(name: &'static [u8], revision: u64, rules: &[&'static [u8]]) -> m
 #[test]
 fn users_are_part_of_the_map_and_of_its_snapshots() {
     let mut state = three_nodes();
-    let version = |state: &MetaState| meta::Snapshot::decode(&state.encode()[..]).unwrap().version;
-    assert_eq!(version(&state), SNAPSHOT_WITHOUT_USERS);
     let applied = state.apply(change_user(b"bob", 0, &[b"on", b"~*"])).unwrap();
     assert!(applied.changed);
     let bob = state.map().databases[&DatabaseId::DEFAULT].users[&b"bob"[..]].clone();
     assert_eq!((bob.made, bob.revision), (applied.epoch.0, applied.epoch.0));
-    assert_eq!(version(&state), SNAPSHOT_OF_FIRST_FORMAT);
     assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
     let stale = state.apply(change_user(b"bob", 1, &[b"off"]));
     assert_eq!(stale, Err(CommandRejection::Users(ChangeUsersError::Changed)));
@@ -582,7 +579,7 @@ fn a_recovered_group_adopts_a_newer_map_and_reuses_none_of_its_ids() {
     let joins = Some(meta::Node { format: Format::NEWEST.number(), ..node("d:1", 1) });
     newest.apply(command(Kind::CreateDatabase(create))).unwrap();
     newest.apply(command(Kind::AddNode(meta::AddNode { node: joins, token: bytes_of_u128(4) }))).unwrap();
-    let adopt = |map| meta::Command::decode(adoption(map).unwrap()).unwrap();
+    let adopt = |map| meta::Command::decode(adoption(map)).unwrap();
 
     assert!(lagging.apply(adopt(newest.map())).unwrap().changed);
     assert!(!lagging.apply(adopt(&older)).unwrap().changed);

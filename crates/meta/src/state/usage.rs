@@ -1,7 +1,7 @@
 //! Replicated usage counters of each database: commands and bytes, in total and for today.
 //!
-//! Processes report cumulative counts since their start, so recording a report twice is idempotent. Since format 5, so
-//! is recording an older one, and every increase also enters the [history](super::history).
+//! Processes report cumulative counts since their start, so recording a report twice is idempotent. So is recording an
+//! older one, and every increase also enters the [history](super::history).
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -206,8 +206,8 @@ impl UsageLedger {
         self.uses.prune(map);
     }
 
-    /// Drops the counters of databases that are not [metered](is_metered). Since format 6, a process that is left without counters
-    /// goes too: it has nothing to count twice, and would pass for a forgotten one once it is silent.
+    /// Drops the counters of databases that are not [metered](is_metered). A process that is left without counters goes
+    /// too: it has nothing to count twice, and would pass for a forgotten one once it is silent.
     fn forget_closed(&mut self, now_ms: u64, unremoved: Option<&ClusterMap>) {
         for used in [&mut self.totals, &mut self.at_midnight] {
             used.retain(|id, _| is_metered(&self.history, unremoved, *id));
@@ -314,7 +314,7 @@ impl UsageLedger {
     }
 }
 
-/// Whether the usage of a database counts. Since format 6, that includes all databases of the map `unremoved`.
+/// Whether the usage of a database counts. That includes all databases of the map `unremoved`.
 fn is_metered(history: &UsageHistory, unremoved: Option<&ClusterMap>, id: DatabaseId) -> bool {
     history.is_open(id) || unremoved.is_some_and(|map| map.databases.contains_key(&id))
 }

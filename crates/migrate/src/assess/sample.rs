@@ -131,7 +131,9 @@ impl Sample {
         let begun = Instant::now();
         let mut left = kinds.keys().copied().collect();
         while let Some(batch) = reader.take(client, db, &mut left)? {
-            batch.into_iter().for_each(|read| self.add_value(kinds[read.name], read.name, read.key));
+            for read in batch.into_iter() {
+                self.add_value(kinds[read.name], read.name, read.key);
+            }
         }
         self.took += begun.elapsed();
         Ok(())

@@ -75,9 +75,10 @@ impl AclFreeze {
                 "another migration has fenced the source: roll that back first, or delete the user {RUNNER_USER} if none is left"
             )));
         }
-        let (addresses, failed) = match source.is_cluster {
-            true => cluster_nodes(&master.text(&["CLUSTER", "NODES"])?, &master.address),
-            false => (vec![master.address.clone()], Vec::new()),
+        let (addresses, failed) = if source.is_cluster {
+            cluster_nodes(&master.text(&["CLUSTER", "NODES"])?, &master.address)
+        } else {
+            (vec![master.address.clone()], Vec::new())
         };
         for address in failed {
             warn(format!("{address} has failed: `meridian migrate start` fences it when it returns"));
@@ -179,9 +180,10 @@ impl AclFreeze {
         master: &mut SourceNode,
         warn: &mut dyn FnMut(String),
     ) -> Result<()> {
-        let mut found = match source.is_cluster {
-            true => cluster_nodes(&master.text(&["CLUSTER", "NODES"])?, &master.address).0,
-            false => replicas_in(&master.info("replication")?),
+        let mut found = if source.is_cluster {
+            cluster_nodes(&master.text(&["CLUSTER", "NODES"])?, &master.address).0
+        } else {
+            replicas_in(&master.info("replication")?)
         };
         while let Some(address) = found.pop() {
             if self.hidden.contains(&address) || self.nodes.iter().any(|node| node.address == address) {
@@ -194,7 +196,8 @@ impl AclFreeze {
                 ));
             }
             match self.add_server(source, &address) {
-                Ok(replicas) => found.extend(replicas.into_iter().filter(|_| !source.is_cluster)),
+                Ok(_) if source.is_cluster => {}
+                Ok(replicas) => found.extend(replicas),
                 Err(error) if source.is_cluster => return Err(error),
                 Err(error) => {
                     warn(format!("a replica cannot be fenced, and takes writes if it is promoted: {error}"));
@@ -242,7 +245,9 @@ impl NodeRules {
         let mut lineage = Lineage::default();
         lineage.learn(source, node)?;
         Ok(acl_users(node)?.map(|mut users| {
-            users.iter_mut().for_each(|(_, rules)| rules.retain(|rule| is_for_commands(rule)));
+            for (_, rules) in users.iter_mut() {
+                rules.retain(|rule| is_for_commands(rule));
+            }
             NodeRules {
                 address: node.address.clone(),
                 run_id,
@@ -304,7 +309,8 @@ fn set_user(node: &mut SourceNode, name: &str, rules: &[String]) -> Result<()> {
 
 /// The rules that take `writes` from a user and from each of its selectors.
 fn without_writes(rules: &[String], writes: &[String]) -> Vec<String> {
-    let selectors = rules.iter().filter_map(|rule| rule.strip_suffix(')').filter(|_| rule.starts_with('(')));
+    let selectors =
+        rules.iter().filter_map(|rule| if rule.starts_with('(') { rule.strip_suffix(')') } else { None });
     let selectors: Vec<String> = selectors.map(|open| format!("{open} {})", writes.join(" "))).collect();
     let cleared = (!selectors.is_empty()).then(|| "clearselectors".to_owned());
     writes.iter().cloned().chain(cleared).chain(selectors).collect()

@@ -47,9 +47,10 @@ impl UnfencedSource {
         }
         let mut nodes = masters(source)?;
         for node in &mut nodes {
-            let has_known_address = match self.masters.is_empty() {
-                true => source.addresses().contains(&node.address),
-                false => self.masters.contains_key(&node.address.to_string()),
+            let has_known_address = if self.masters.is_empty() {
+                source.addresses().contains(&node.address)
+            } else {
+                self.masters.contains_key(&node.address.to_string())
             };
             let run_id = node.run_id()?;
             let is_own = self.masters.values().any(|known| *known == run_id)

@@ -92,6 +92,7 @@ impl Applier<'_> {
         // `offset` is that of the byte before the buffer.
         let mut parser = RequestParser::new();
         let mut buffer = Vec::new();
+        let mut scale = Scale::default();
         let mut offset = position.offset;
         let mut replication_id = position.replication_id;
         let mut db = u64::from(position.db_index);
@@ -115,7 +116,7 @@ impl Applier<'_> {
                 // A cutover stores digests at the source while it is still followed.
                 let is_digest = matches!(&words[..], [name, key, ..] if name.eq_ignore_ascii_case(b"HSET") && is_bookkeeping_key(key));
                 let applied: &[&[u8]] = if is_digest { &[b"PING"] } else { &words };
-                let weight = command_weight(applied);
+                let weight = scale.weigh(applied);
                 if !self.stream.room.spend(weight) {
                     self.commit_queued(&mut writer, crossings.as_mut(), &reader, Ok(()))?;
                     self.publish(&writer, &reader)?;
@@ -304,11 +305,32 @@ impl Applier<'_> {
         MigrateError::file(self.stream.spool.folder())
     }
 }
+/// Weighs the commands of a stream. A transaction is written at its end, so its EXEC has the weight of all its commands.
+#[derive(Default)]
+struct Scale {
+    /// The weight of the open transaction so far.
+    transaction: Option<u64>,
+}
 
-/// The weight of a command of the stream. A master's own commands store nothing, and must pass on a full node too.
-fn command_weight(words: &[&[u8]]) -> u64 {
-    if OWN_COMMANDS.iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
-        return 0;
+impl Scale {
+    fn weigh(&mut self, words: &[&[u8]]) -> u64 {
+        let is = |name: &[u8]| words[0].eq_ignore_ascii_case(name);
+        if is(b"MULTI") {
+            self.transaction = Some(0);
+        } else if is(b"EXEC") {
+            return self.transaction.take().unwrap_or(0);
+        }
+        // A master's own commands store nothing, and must pass on a full node too.
+        if OWN_COMMANDS.into_iter().any(is) {
+            return 0;
+        }
+        let weight = words.iter().map(|word| word.len() as u64).sum();
+        match &mut self.transaction {
+            Some(sum) => {
+                *sum += weight;
+                0
+            }
+            None => weight,
+        }
     }
-    words.iter().map(|word| word.len() as u64).sum()
 }

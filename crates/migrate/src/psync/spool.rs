@@ -90,7 +90,7 @@ impl State {
 
     /// The spool, unless it was cleared since `generation`.
     fn spool_of(&mut self, generation: u64) -> Option<&mut Spool<History>> {
-        self.spool.as_mut().filter(|_| self.generation == generation)
+        if self.generation == generation { self.spool.as_mut() } else { None }
     }
 }
 
@@ -290,7 +290,7 @@ impl StreamSpool {
         let lag =
             |spool: &Spool<History>| spool.state().end.saturating_sub(offset.unwrap_or(0).max(spool.start()));
         let bytes = state.spool.as_ref().map_or(0, lag);
-        let oldest = state.arrivals.front().filter(|_| bytes > 0);
+        let oldest = if bytes > 0 { state.arrivals.front() } else { None };
         (bytes, oldest.map_or(Duration::ZERO, |(_, at)| at.elapsed()))
     }
 }
@@ -330,7 +330,10 @@ impl SpoolReader<'_> {
     /// Deletes the snapshot, and the files that end at `offset` or before. The database has committed that offset.
     pub(super) fn trim(&self, offset: u64) -> io::Result<()> {
         let state = &mut *self.spool.state.lock();
-        let Some(spool) = state.spool.as_mut().filter(|_| state.generation == self.generation) else {
+        if state.generation != self.generation {
+            return Ok(());
+        }
+        let Some(spool) = state.spool.as_mut() else {
             return Ok(());
         };
         if std::mem::take(&mut state.has_snapshot) {

@@ -17,7 +17,7 @@ use crate::{
     assess::{blockers, is_empty, node_shortage},
     error::{MigrateError, Result},
     folder::{Folder, FolderState},
-    record::{FOLDER, HOST, ID, RUN_ID, Record, known_run_ids, known_servers},
+    record::{FOLDER, HOST, ID, MigrationRecord, RUN_ID, known_run_ids, known_servers},
     settle::Session,
     source::Source,
     users,
@@ -35,7 +35,7 @@ pub(super) fn begin(
     reporter: &MigrateReporter,
 ) -> Result<Option<Session>> {
     let name = &options.database;
-    let seen = Record::read(cluster, name)?;
+    let seen = MigrationRecord::read(cluster, name)?;
     if seen.as_ref().is_some_and(|seen| seen.migration.step == LiveStep::RolledBack) {
         return Ok(None);
     }
@@ -43,7 +43,7 @@ pub(super) fn begin(
     let source = Source::open(&options.source, known)?;
     let mut folder = lock(options, seen.as_ref())?;
     // Another process may have changed the record while it held the folder.
-    let seen = Record::read(cluster, name)?;
+    let seen = MigrationRecord::read(cluster, name)?;
     let checked = match &seen {
         Some(seen) => check_same(cluster, seen, &source, options),
         None => check_new(cluster, &source, options),
@@ -67,7 +67,7 @@ pub(super) fn begin(
     };
     let record = match seen {
         Some(seen) => {
-            let record = Record::new(cluster, seen);
+            let record = MigrationRecord::new(cluster, seen);
             record.change(take_over)?;
             record.await_mode()?;
             record
@@ -186,20 +186,23 @@ fn check_same(
         let replication_ids = ["master_replid", "master_replid2"].map(|field| info_field(&info, field));
         is_same = position.is_some_and(|position| replication_ids.contains(&Some(&position.replication_id)));
     }
-    match is_same {
-        true => Ok(migration.method),
-        false => Err(MigrateError::invalid(format!(
+    if is_same {
+        Ok(migration.method)
+    } else {
+        Err(MigrateError::invalid(format!(
             "{name} is being migrated from {}, and {} is another server",
             migration.source,
             source.name()
-        ))),
+        )))
     }
 }
 
-fn create(cluster: &TargetCluster, name: &str, migration: LiveMigration) -> Result<Record> {
+fn create(cluster: &TargetCluster, name: &str, migration: LiveMigration) -> Result<MigrationRecord> {
     let TargetCluster { admin, runtime, .. } = cluster;
-    let record =
-        Record::new(cluster, runtime.block_on(Box::pin(admin.begin_live_migration(name, migration)))?);
+    let record = MigrationRecord::new(
+        cluster,
+        runtime.block_on(Box::pin(admin.begin_live_migration(name, migration)))?,
+    );
     if is_empty(cluster, record.database())? {
         return Ok(record);
     }

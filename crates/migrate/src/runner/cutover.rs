@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use meridian_topology::{Feature, LiveStep, ServerVersion};
+use meridian_topology::LiveStep;
 use meridian_transfer::Difference;
 
 use super::{
@@ -203,13 +203,14 @@ impl Runner {
             }
             _ => {}
         }
-        let freeze = match options.writers_stopped {
-            true => check_no_blocked_writers(source, warn).map(|()| SourceFreeze::Operator)?,
-            false => SourceFreeze::Acl(AclFreeze::plan(source, &mut master, warn)?.map_err(|refusal| {
-                MigrateError::invalid(format!(
-                    "the source cannot be made read-only ({refusal}): stop its writers or revoke their tokens, and add --writers-stopped"
-                ))
-            })?),
+        let freeze = if options.writers_stopped {
+            check_no_blocked_writers(source, warn).map(|()| SourceFreeze::Operator)?
+        } else {
+            SourceFreeze::Acl(AclFreeze::plan(source, &mut master, warn)?.map_err(|refusal| {
+            MigrateError::invalid(format!(
+                "the source cannot be made read-only ({refusal}): stop its writers or revoke their tokens, and add --writers-stopped"
+            ))
+        })?)
         };
         if let (WayBackKind::Client, SourceFreeze::Operator) = (way_back, &freeze) {
             if let Some(reason) = way_back_obstacle(&mut master)? {
@@ -230,7 +231,7 @@ impl Runner {
     ) -> Result<Duration> {
         let record = self.session.record.clone();
         let freeze = plan.freeze.clone();
-        let restriction = (plan.way_back != WayBackKind::None).then(|| self.restriction(&switch.source));
+        let restriction = (plan.way_back != WayBackKind::None).then_some(switch.source.version);
         if restriction.is_some() {
             record
                 .cluster
@@ -298,12 +299,6 @@ impl Runner {
         self.set_activity(task.map_or(Activity::Idle, Activity::WayBack));
         opened?;
         self.session.folder.remove_streams().map(|()| pause)
-    }
-
-    /// The source's version, as far as all nodes can store it.
-    fn restriction(&self, source: &Source) -> ServerVersion {
-        let is_known = self.session.record.cluster.router.map().format.has(Feature::BloomFilters);
-        ServerVersion { has_bloom: source.version.has_bloom && is_known, ..source.version }
     }
 
     /// Checks that the source takes the writes of a way back as a client, and prepares its guard.

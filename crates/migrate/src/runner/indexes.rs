@@ -3,7 +3,6 @@
 use meridian_client::ServerClient;
 use meridian_engine::RdbItem;
 use meridian_router::search::SearchClient;
-use meridian_topology::Feature;
 use meridian_transfer::SearchIndexes;
 
 use super::Runner;
@@ -16,21 +15,18 @@ use crate::{
 impl Runner {
     /// Replaces the database's definitions with the source's. Returns a line for each omission.
     pub(super) fn copy_indexes(&self, source: &mut ServerClient) -> Result<Vec<String>> {
-        let Some(SearchIndexes { catalog, mut omitted, is_incomplete, .. }) = SearchIndexes::read(source)?
-        else {
+        let Some(SearchIndexes { catalog, omitted, is_incomplete, .. }) = SearchIndexes::read(source)? else {
             return Ok(Vec::new());
         };
         let record = &self.session.record;
         // A refusal does not show that the definitions of an earlier copy are gone.
         let is_unknown = is_incomplete && catalog.indexes().is_empty();
-        if !is_unknown && record.cluster.router.map().format.has(Feature::Search) {
+        if !is_unknown {
             self.target().correct(
                 record.token(),
                 0,
                 vec![Correction::Item(RdbItem::Catalog(catalog.encode()))],
             )?;
-        } else if !catalog.indexes().is_empty() {
-            omitted.push("search indexes, because some nodes are not upgraded".to_owned());
         }
         Ok(omitted.iter().map(|line| format!("not migrated: {line}")).collect())
     }
@@ -40,15 +36,14 @@ impl Runner {
         let lines = self
             .lost_indexes(source)
             .unwrap_or_else(|error| vec![format!("the search indexes were not compared: {error}")]);
-        lines.into_iter().for_each(|line| reporter(MigrateEvent::Note(line)));
+        for line in lines.into_iter() {
+            reporter(MigrateEvent::Note(line));
+        }
     }
 
     fn lost_indexes(&self, source: &mut ServerClient) -> Result<Vec<String>> {
         let record = &self.session.record;
         let router = &record.cluster.router;
-        if !router.map().format.has(Feature::Search) {
-            return Ok(Vec::new());
-        }
         let client = SearchClient { router, database: record.database(), permitted: &[], freshness: None };
         let own = record
             .cluster

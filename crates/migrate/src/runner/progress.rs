@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::{
     MigrateEvent, MigrateReporter,
-    record::Record,
+    record::MigrationRecord,
     worker::{Problem, Workers},
 };
 
@@ -23,7 +23,7 @@ const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(250);
 type Gauge = Box<dyn FnMut() -> LiveProgress + Send>;
 
 pub(super) struct ProgressBoard {
-    record: Record,
+    record: MigrationRecord,
     gauge: Arc<Mutex<Option<Gauge>>>,
     /// The failure that the runner itself is retrying.
     pub(super) problem: Problem,
@@ -31,7 +31,7 @@ pub(super) struct ProgressBoard {
 }
 
 impl ProgressBoard {
-    pub(super) fn start(record: &Record, reporter: &MigrateReporter) -> ProgressBoard {
+    pub(super) fn start(record: &MigrationRecord, reporter: &MigrateReporter) -> ProgressBoard {
         let gauge = Arc::<Mutex<Option<Gauge>>>::default();
         let problem = Problem::default();
         let read = {

@@ -207,7 +207,9 @@ impl Runner {
         let drained = self.session.record.set_step(LiveStep::Draining).and_then(|()| {
             until(deadline)?;
             let (mut keys, note) = sides.fitting_pause(&written.take(), was_complete)?;
-            note.into_iter().for_each(|line| reporter(MigrateEvent::Note(line)));
+            for line in note.into_iter() {
+                reporter(MigrateEvent::Note(line));
+            }
             if repair.can_copy {
                 stale_keys(&mut sides.source)?
                     .into_iter()

@@ -160,7 +160,9 @@ mod tests {
         let path = folder.path().join("file");
         let [key, other] = [(); 2].map(|()| SpoolKey(DataKey::generate().unwrap()));
         let mut file = FrameFile::create(&path, Some(&key)).unwrap();
-        ["secret ", "", "text"].iter().for_each(|body| file.append(body.as_bytes()).unwrap());
+        for body in ["secret ", "", "text"].iter() {
+            file.append(body.as_bytes()).unwrap();
+        }
         assert!(!std::fs::read(&path).unwrap().windows(6).any(|part| part == b"secret"));
         let read = |key| io::read_to_string(FrameFile::open(&path, Some(key))?.into_reader());
         assert_eq!(read(&key).unwrap(), "secret text");

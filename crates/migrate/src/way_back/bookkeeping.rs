@@ -39,9 +39,10 @@ pub(super) fn stale_key(slot: Slot) -> Vec<u8> {
 
 /// The hash with the digest of a key.
 pub(super) fn digests_key(is_cluster: bool, key: &[u8]) -> Vec<u8> {
-    match is_cluster {
-        true => own_key("digests", slot_of(key)),
-        false => numbered_digests_key(crc32fast::hash(key) as usize % DIGEST_HASHES),
+    if is_cluster {
+        own_key("digests", slot_of(key))
+    } else {
+        numbered_digests_key(crc32fast::hash(key) as usize % DIGEST_HASHES)
     }
 }
 
@@ -54,9 +55,10 @@ fn numbered_digests_key(number: usize) -> Vec<u8> {
 pub(crate) fn delete_digests(server: &mut ServerClient) -> Result<()> {
     let is_cluster = !server.slots.is_empty();
     let request = |slot| {
-        let hashes: Vec<_> = match is_cluster {
-            true => vec![own_key("digests", slot)],
-            false => (0..DIGEST_HASHES).map(numbered_digests_key).collect(),
+        let hashes: Vec<_> = if is_cluster {
+            vec![own_key("digests", slot)]
+        } else {
+            (0..DIGEST_HASHES).map(numbered_digests_key).collect()
         };
         let mut words: Vec<&[u8]> = vec![b"DEL"];
         words.extend(hashes.iter().map(Vec::as_slice));
@@ -104,9 +106,10 @@ fn on_slots(
     request: impl Fn(Slot) -> RoutedRequest,
     mut each: impl FnMut(u64, Vec<Value>),
 ) -> Result<()> {
-    let requests: Vec<_> = match server.slots.is_empty() {
-        true => vec![request(slot_for(false, b""))],
-        false => Slot::all().map(request).collect(),
+    let requests: Vec<_> = if server.slots.is_empty() {
+        vec![request(slot_for(false, b""))]
+    } else {
+        Slot::all().map(request).collect()
     };
     let mut databases = contents(server)?.databases;
     databases.entry(0).or_default();

@@ -210,7 +210,9 @@ pub(super) async fn serve(
             },
         };
         if problem.is_some() {
-            way.update(|progress| progress.link_problem = problem.filter(|_| !progress.is_connected));
+            way.update(|progress| {
+                progress.link_problem = if !progress.is_connected { problem } else { None }
+            });
         }
     }
 }

@@ -142,8 +142,10 @@ pub(super) fn plan(
             b"PING" | b"REPLCONF" => {}
             _ => {
                 // A feed deletes a key right before a command that creates it.
-                let created =
-                    std::mem::replace(&mut deleted, words.get(1).filter(|_| words[0] == "DEL").cloned());
+                let created = std::mem::replace(
+                    &mut deleted,
+                    if words[0] == "DEL" { words.get(1).cloned() } else { None },
+                );
                 if offset > confirmed {
                     planner.add(words, offset, created.as_ref())?;
                 }
@@ -195,11 +197,12 @@ impl Planner {
             }
             return Ok(());
         }
-        let key = words.get(place).filter(|_| place > 0).cloned();
+        let key = if place > 0 { words.get(place).cloned() } else { None };
         let slot = bookkeeping::slot_for(self.server.is_cluster, key.as_deref().unwrap_or_default());
         let is_whole = place == 0 || [&b"SET"[..], b"DEL", b"RESTORE"].contains(&&name[..]);
         let is_created = created == key.as_ref();
-        let keys = key.into_iter().chain(words.get(2).filter(|_| name == "RENAME").cloned()).collect();
+        let keys =
+            key.into_iter().chain(if name == "RENAME" { words.get(2).cloned() } else { None }).collect();
         let commands = if name == "RESTORE" { rebuilt(&words)? } else { vec![words] };
         let commands = commands.into_iter().map(|words| adapted(words, self.server)).flat_map(split);
         let commands =

@@ -157,11 +157,11 @@ impl WayBack {
         guard: SourceGuard,
         check: &dyn Fn() -> Result<(), MigrateError>,
     ) -> Result<(), MigrateError> {
-        match guard != SourceGuard::Fence
-            && (counted_commands(server, guard)?.is_none() || !has_tally(server)?)
+        if guard != SourceGuard::Fence && (counted_commands(server, guard)?.is_none() || !has_tally(server)?)
         {
-            true => store_all(server, check),
-            false => Ok(()),
+            store_all(server, check)
+        } else {
+            Ok(())
         }
     }
 

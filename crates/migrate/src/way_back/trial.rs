@@ -69,8 +69,8 @@ pub(crate) fn try_commands(server: &mut ServerClient, version: ServerVersion) ->
     };
     let key = own_key("trial", slot_for(false, b""));
     let commands = COMMANDS.split(' ').filter(|name| is_expected(name, version)).map(|name| (name, name));
-    let tried: Vec<(&str, &str)> =
-        commands.chain(OPTIONS.into_iter().filter(|_| version.version >= [7, 0])).collect();
+    let options = if version.version >= [7, 0] { &OPTIONS[..] } else { &[] };
+    let tried: Vec<(&str, &str)> = commands.chain(options.iter().copied()).collect();
     let counts: Vec<String> = tried.iter().map(|(_, line)| line.split(' ').count().to_string()).collect();
     let mut words: Vec<&[u8]> = vec![b"EVALSHA", script.as_bytes(), b"1", &key];
     for ((_, line), count) in tried.iter().zip(&counts) {

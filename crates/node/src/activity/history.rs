@@ -112,7 +112,8 @@ impl ActivityHistory {
         let range = (now_ms - now_ms % step_ms).saturating_sub(length_ms)..=now_ms;
         let by_minute = step_ms >= MINUTE_MS;
         let ring = if by_minute { &self.minutes } else { &self.seconds };
-        let open = self.sources.iter().filter(|_| by_minute);
+        let open: Vec<_> = if by_minute { self.sources.iter().collect() } else { Vec::new() };
+        let open = open.into_iter();
         let open = open
             .filter_map(|(id, state)| Some(StoredSample::new(*id, state.minute_ms, state.minute.as_ref()?)));
         let samples = ring.samples.iter().cloned().chain(open).filter(|sample| range.contains(&sample.at_ms));

@@ -66,7 +66,7 @@ impl CurrentMap {
     pub(crate) fn changes_since(&self, epoch: Epoch) -> (Arc<ClusterMap>, Option<Vec<DatabaseId>>) {
         let changes = self.changes.lock();
         let map = self.map();
-        let changed = changes.since(epoch).filter(|_| epoch <= map.epoch);
+        let changed = if epoch <= map.epoch { changes.since(epoch) } else { None };
         (map, changed)
     }
 
@@ -173,7 +173,7 @@ impl AddressBook for MapAddressBook {
     fn address(&self, node: NodeId) -> Option<String> {
         let map = self.0.map.borrow();
         // A decommissioned node has no address, so that no Raft messages are sent to it.
-        map.nodes.get(&node).filter(|_| !map.is_decommissioned(node)).map(|node| node.address.clone())
+        if map.is_decommissioned(node) { None } else { map.nodes.get(&node).map(|node| node.address.clone()) }
     }
 
     fn changed(&self) -> watch::Receiver<u64> {
@@ -183,9 +183,7 @@ impl AddressBook for MapAddressBook {
     fn distance(&self, from: NodeId, to: NodeId) -> meridian_raft::Distance {
         let map = self.0.map.borrow();
         match (map.nodes.get(&from), map.nodes.get(&to)) {
-            (Some(from), Some(to)) if from.region != to.region => meridian_raft::Distance::Abroad {
-                compresses: map.format.has(meridian_topology::Feature::Compression),
-            },
+            (Some(from), Some(to)) if from.region != to.region => meridian_raft::Distance::Abroad,
             _ => meridian_raft::Distance::Near,
         }
     }

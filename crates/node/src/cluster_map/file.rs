@@ -1,6 +1,6 @@
 //! Persists the cluster map, so that a restarted process has one even while no other node is reachable.
 //!
-//! The file has a whole map, and from format 6 on the deltas since. It is written anew once these are as large as the map, and
+//! The file has a whole map, and the deltas since. It is written anew once these are as large as the map, and
 //! at the first save of a process.
 //!
 //! An encrypted record carries its own key, because a standalone proxy has no data keys.
@@ -16,8 +16,8 @@ use bytes::Bytes;
 use meridian_cipher::KeyId;
 use meridian_proto::meta;
 use meridian_rt::disk::{Disk, RealDisk};
-use meridian_storage::{Envelope, Inspection, Keyring, OpenError, RecordFile, durable};
-use meridian_topology::{ClusterMap, Database, Feature, Format, NodeId};
+use meridian_storage::{Envelope, Inspection, Keyring, OpenError, RecordFile};
+use meridian_topology::{ClusterMap, Database, Format, NodeId};
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -127,9 +127,6 @@ impl MapFile {
             return Ok(());
         }
         let whole = record(meta::ClusterMap::from(map).encode_to_vec())?;
-        if !map.format.has(Feature::MapChanges) {
-            return durable::write(disk, directory, MAP_FILE, &whole);
-        }
         let file = RecordFile::create(disk, directory, MAP_FILE, &whole)?;
         *written = Some(WrittenMap { map: map.clone(), file, whole_bytes: file.bytes(), master });
         Ok(())

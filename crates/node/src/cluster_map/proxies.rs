@@ -51,8 +51,7 @@ impl ProxyRegistry {
 
     /// The addresses of the running proxies that are too old for a cluster of this format.
     pub(crate) fn too_old(&self, cluster: Format) -> Vec<String> {
-        let needed = if cluster.includes(Format::PREVIOUS) { cluster } else { Format::PREVIOUS };
-        let is_too_old = |proxy: &ProxyState| !proxy.ended && !Format::from(proxy.format).includes(needed);
+        let is_too_old = |proxy: &ProxyState| !proxy.ended && !Format::from(proxy.format).includes(cluster);
         self.all().into_iter().filter(is_too_old).map(|proxy| proxy.address).collect()
     }
 

@@ -11,7 +11,7 @@ use meridian_proto::{
     convert::MapPages,
 };
 use meridian_rt::blocking;
-use meridian_topology::{ClusterMap, Epoch};
+use meridian_topology::Epoch;
 
 use crate::cluster_map::current::CurrentMap;
 
@@ -23,7 +23,6 @@ pub(crate) fn messages(
     current_map: Arc<CurrentMap>,
     request: &WatchMapRequest,
 ) -> impl Stream<Item = WatchMapResponse> + use<> {
-    let takes_deltas = request.takes_deltas;
     let since = Epoch(request.since_epoch);
     let first = async move {
         let mut maps = current_map.watch();
@@ -35,16 +34,12 @@ pub(crate) fn messages(
         .await;
         let (map, changed) = current_map.changes_since(since);
         let first = match changed {
-            _ if !takes_deltas => whole(Arc::clone(&map)),
             Some(ids) => paged(MapPages::resuming(Arc::clone(&map), ids, current_map.digest(&map).await)),
             None => paged(MapPages::whole(Arc::clone(&map))),
         };
         let later = stream::unfold((maps, map), move |(mut maps, before)| async move {
             let map = Arc::clone(&*maps.wait_for(|map| !Arc::ptr_eq(map, &before)).await.ok()?);
-            let pages = match takes_deltas {
-                true => paged(MapPages::following(before, Arc::clone(&map))),
-                false => whole(Arc::clone(&map)),
-            };
+            let pages = paged(MapPages::following(before, Arc::clone(&map)));
             Some((pages, (maps, map)))
         });
         first.chain(later.flatten())
@@ -59,10 +54,4 @@ fn paged(pages: MapPages) -> BoxStream<'static, WatchMapResponse> {
         return stream::iter(pages).boxed();
     }
     stream::unfold(pages, |mut pages| blocking::offload(move || Some((pages.next()?, pages)))).boxed()
-}
-
-/// For the proxies of releases before 0.6. Their commands are refused, but revocations must still end their subscriptions.
-fn whole(map: Arc<ClusterMap>) -> BoxStream<'static, WatchMapResponse> {
-    let message = move || WatchMapResponse { map: Some((&*map).into()), ..WatchMapResponse::default() };
-    stream::once(blocking::offload(message)).boxed()
 }

@@ -8,7 +8,7 @@ use meridian_proto::{
     consistency::{CheckRequest, CheckResponse, ComparedReplica, Difference, SaveRequest},
     convert::bytes_of_u128,
 };
-use meridian_topology::{BackupChange, Feature, NodeId, ShardId};
+use meridian_topology::{BackupChange, NodeId, ShardId};
 use tonic::Status;
 
 use super::{
@@ -40,9 +40,6 @@ impl Checker {
         }
         let shard = self.shards.get(id).filter(|shard| shard.group().can_propose());
         let shard = shard.ok_or_else(|| Status::unavailable("this node does not lead the shard"))?;
-        if !shard.is_checked() {
-            return Err(Status::failed_precondition("replicas are compared once all nodes run this version"));
-        }
         if from.is_some() && shard.verdict().is_repairing() {
             return Err(Status::failed_precondition("replicas are being rebuilt already"));
         }
@@ -84,7 +81,9 @@ impl Checker {
         };
         let before = shard.verdict();
         // No verdict during a rebuild: the state of the replica being rebuilt keeps changing.
-        let Some(mut after) = judge(&before, &round, &cause).filter(|_| before.rebuilding.is_none()) else {
+        let judged = judge(&before, &round, &cause);
+        let judged = if before.rebuilding.is_none() { judged } else { None };
+        let Some(mut after) = judged else {
             return Ok(digests);
         };
         let is_news = |node: &&NodeId| {
@@ -128,12 +127,9 @@ impl Checker {
         after: &Verdict,
     ) -> Result<(), Status> {
         let map = self.current_map.map();
-        let (cause, has_effect) = match map.format.has(Feature::DivergenceEnds) {
-            true => (BackupChange::Repair, map.backups.schedule.is_some()),
-            false => (BackupChange::Gap, map.backups.archive_generation != 0),
-        };
-        let needs_base = !before.quarantined.is_empty() && after.quarantined.is_empty() && has_effect;
-        let request = || Box::pin(request_base(&self.current_map, self.peers.dialer(), cause.clone()));
+        let needs_base =
+            !before.quarantined.is_empty() && after.quarantined.is_empty() && map.backups.schedule.is_some();
+        let request = || Box::pin(request_base(&self.current_map, self.peers.dialer(), BackupChange::Repair));
         // The first request outlasts a failover. The second is for a backup that begins in between, and is marked as diverged.
         if needs_base {
             request().await.map_err(|error| Status::unavailable(error.to_string()))?;

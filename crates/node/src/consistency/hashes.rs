@@ -45,9 +45,12 @@ impl Checker {
                 progress.equal.clear();
                 (progress.backoff, progress.retry_at) = (None, None);
             }
-            let is_open = |node: &NodeId| match verdict.quarantined.contains(node) {
-                true => verdict.rebuilding == Some(*node),
-                false => *node != self.node && progress.equal.get(node).copied().unwrap_or(0) < up_to,
+            let is_open = |node: &NodeId| {
+                if verdict.quarantined.contains(node) {
+                    verdict.rebuilding == Some(*node)
+                } else {
+                    *node != self.node && progress.equal.get(node).copied().unwrap_or(0) < up_to
+                }
             };
             for node in following(&status, self.node).into_iter().filter(is_open) {
                 wanted.entry(node).or_default().push(HashesWanted { shard: shard.id().0, count: 1, up_to });

@@ -17,7 +17,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
 };
 use meridian_rt::{Backoff, Retry, blocking, clock::Instant, net::sha256};
-use meridian_topology::{Feature, NodeId, ShardId};
+use meridian_topology::{NodeId, ShardId};
 use tokio::task::JoinSet;
 use tonic::Status;
 
@@ -91,9 +91,7 @@ impl Checker {
     }
 
     fn led_meta(&self) -> Option<Control> {
-        self.control().filter(|control| {
-            control.group().can_propose() && self.current_map.map().format.has(Feature::ConsistencyChecks)
-        })
+        self.control().filter(|control| control.group().can_propose())
     }
 
     /// Compares the replicas if one has not been compared in this term, or if `is_time` is set and there are new

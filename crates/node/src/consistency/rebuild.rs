@@ -20,7 +20,10 @@ pub(super) async fn step(shard: &Shard, built_from: &BTreeMap<NodeId, u64>) -> R
     let mut verdict = shard.verdict();
     let members = members(&status);
     let is_complete = status.voters.len() as u64 >= verdict.voters && !status.changing;
-    let Some(leader) = status.leader.filter(|_| is_complete) else { return Ok(()) };
+    if !is_complete {
+        return Ok(());
+    }
+    let Some(leader) = status.leader else { return Ok(()) };
     if let Some(node) = verdict.rebuilding {
         // The replacement may be on another node, so the rebuild is also done once `node` is no longer a member.
         if members.contains(&node)

@@ -24,8 +24,6 @@ pub struct Secrets {
     /// hashes does not leak a secret through timing.
     accepted: Vec<String>,
     is_optional: bool,
-    /// Whether one of them looks like a comment.
-    has_comment: bool,
 }
 
 impl Secrets {
@@ -33,24 +31,18 @@ impl Secrets {
     /// a secret.
     pub fn new(secrets: &[&str], is_optional: bool) -> Secrets {
         let hash = |secret: &&str| sha256(Bearer::header_of_secret(secret).as_bytes());
-        let has_comment = secrets.iter().any(|secret| secret.starts_with('#'));
-        Secrets { accepted: secrets.iter().map(hash).collect(), is_optional, has_comment }
+        Secrets { accepted: secrets.iter().map(hash).collect(), is_optional }
     }
 
     /// The fingerprint published as [`NodeInfo::secret`](meridian_topology::NodeInfo::secret); 0 if the secret is
     /// unset or optional.
     pub(crate) fn fingerprint(&self) -> u32 {
-        self.accepted.first().filter(|_| !self.is_optional).map_or(0, |hash| fingerprint(hash))
+        if self.is_optional { 0 } else { self.accepted.first().map_or(0, |hash| fingerprint(hash)) }
     }
 
     /// Whether `secret` is among those that are accepted.
     pub(crate) fn includes(&self, secret: &str) -> bool {
         self.accepted.contains(&sha256(Bearer::header_of_secret(secret).as_bytes()))
-    }
-
-    /// Whether a secret begins with `#`.
-    pub(crate) fn has_comment(&self) -> bool {
-        self.has_comment
     }
 
     /// Whether this process has a secret.
@@ -68,7 +60,7 @@ impl Secrets {
         // authentication off.
         let is_agreed = others.iter().all(|other| *other != 0 && *other == others[0]);
         self.fingerprint() != 0
-            && (map.epoch == Epoch(0) || others.is_empty() || map.format.has(Feature::SecretFingerprints))
+            && (map.epoch == Epoch(0) || others.is_empty() || map.format.has(Feature::AccessRules))
             && (is_agreed || others.iter().all(is_accepted))
     }
 }
@@ -218,12 +210,11 @@ impl CallCredentials {
         } else if secrets.accepted.contains(&sha256(self.authorization.as_bytes())) {
             caller.name = "cluster secret".into();
         } else if secrets.are_required(map, this) {
-            let reason = match self.authorization.is_empty() {
-                true => {
-                    "the cluster needs a credential: set MERIDIAN_ADMIN_TOKEN or --admin-token-file, or the cluster \
-                     secret with --cluster-secret-file"
-                }
-                false => "the cluster secret is wrong",
+            let reason = if self.authorization.is_empty() {
+                "the cluster needs a credential: set MERIDIAN_ADMIN_TOKEN or --admin-token-file, or the cluster \
+                 secret with --cluster-secret-file"
+            } else {
+                "the cluster secret is wrong"
             };
             return refuse(caller, reason);
         }

@@ -36,7 +36,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{self, command::Kind},
 };
-use meridian_rt::{blocking, clock, net::Bearer};
+use meridian_rt::{blocking, clock};
 use meridian_topology::{
     AuthorError, ChangeDatabaseError, ChangeUsersError, JobError, MuteError, NodeId, NodeInfo, ShardId,
 };
@@ -50,7 +50,6 @@ use crate::{
         access::GrpcCaller,
         cluster_id::{self, OnMismatch},
         peers::AdminClient,
-        window,
     },
     health::{heartbeat, status},
     lifecycle::{decommission, membership},
@@ -193,7 +192,6 @@ impl AdminService for AdminHandler {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let member = self.member()?;
         let request = request.into_inner();
-        window::check(request.omits_databases)?;
         if let (Some(node), Some(control)) = (&request.node, member.control())
             && control.group().leadership().borrow().ready
         {
@@ -229,7 +227,6 @@ impl AdminService for AdminHandler {
         let mut recorded = false;
         if let Some(node) = request.node {
             decommission::check(&member.current_map.map(), NodeId(node.id))?;
-            window::check_format(node.format)?;
             member.current_map.learn(&NodeInfo::from(node.clone()));
             recorded = member.record_node(node).await.map_err(refused)?;
         }
@@ -261,7 +258,9 @@ impl AdminService for AdminHandler {
                 .filter(|one| request.omits_users && one.id != 0)
                 .for_each(|one| one.users.retain(expires_soon));
             let changed = next.delta.iter_mut().flat_map(|delta| &mut delta.changed);
-            next.map.iter_mut().chain(changed).for_each(|map| caller.redact_map(map));
+            for map in changed {
+                caller.redact_map(map);
+            }
             Ok(next)
         });
         Ok(Response::new(Box::pin(maps)))
@@ -269,8 +268,7 @@ impl AdminService for AdminHandler {
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let process = Arc::clone(&self.0);
-        let StatusRequest { of_node, omits_databases } = *request.get_ref();
-        window::check(omits_databases)?;
+        let of_node = request.get_ref().of_node;
         let status = match of_node {
             Some(node) => Box::pin(nodes::status_of(&*self.member()?, NodeId(node))).await?,
             // Blocks on the replicas, each of which may be applying a long entry.
@@ -285,7 +283,6 @@ impl AdminService for AdminHandler {
         let request = request.into_inner();
         known_cluster(&member, &request.cluster)?;
         decommission::check(&member.current_map.map(), NodeId(request.node))?;
-        window::check_format(request.format)?;
         match member.control() {
             Some(control) => {
                 let clock = member.shards.clock();
@@ -336,7 +333,9 @@ impl AdminService for AdminHandler {
         if caller.is_node() {
             poll::learn_from(&member.current_map, &member.peers, &request).await;
         }
-        if let Some(proxy) = request.proxy.filter(|_| caller.may_change()) {
+        if let Some(proxy) = request.proxy
+            && caller.may_change()
+        {
             member.proxies.record_poll(proxy, caller.remote().address);
         }
         let mut maps = member.current_map.watch();
@@ -558,9 +557,6 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
-        // Release 0.6 checks a role with an empty request.
-        let checks_role = request.metadata().contains_key(Bearer::ROLE_HEADER);
-        window::check(request.get_ref().omits_databases || checks_role)?;
         nodes::list(&*self.member()?, request.into_inner()).await.map(Response::new)
     }
 

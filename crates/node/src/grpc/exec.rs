@@ -96,12 +96,7 @@ impl ExecService for ExecHandler {
         &self,
         request: Request<StatisticsRequest>,
     ) -> Result<Response<StatisticsResponse>, Status> {
-        let is_process = GrpcCaller::of(&request).may_change();
         let request = request.into_inner();
-        // A viewer must not add to a database's activity.
-        if is_process {
-            self.shards.add_proxy_report(request.activity, request.refused);
-        }
         let databases: Vec<DatabaseId> = request.databases.into_iter().map(DatabaseId).collect();
         let shards = self.shards.statistics(&databases);
         Ok(Response::new(StatisticsResponse { shards }))

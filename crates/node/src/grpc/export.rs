@@ -78,7 +78,6 @@ impl Copies for ExportHandler {
         let map = member.current_map.map();
         let database = map.databases.get(&DatabaseId(first.database));
         let event = caller.event("copy database", database.map_or("", |database| &database.name), names);
-        super::window::check(first.retained_bytes_max > 0)?;
         let mut copy = audited(&self.audit, event, begin(&member, first)).await?;
         let position = position(copy.position(), &copy.verdict());
         let begun = CopyResponse {
@@ -133,7 +132,10 @@ fn position(copying: &ExportHandle, verdict: &Verdict) -> CopyResponse {
 }
 
 async fn positions(member: &Member, copies: Vec<CopyRequest>) -> Result<Vec<CopyResponse>, Status> {
-    let Some(first) = copies.first().filter(|_| copies.len() <= POSITIONS_MAX) else {
+    if copies.len() > POSITIONS_MAX {
+        return Err(Status::invalid_argument(format!("a request has from 1 to {POSITIONS_MAX} copies")));
+    }
+    let Some(first) = copies.first() else {
         return Err(Status::invalid_argument(format!("a request has from 1 to {POSITIONS_MAX} copies")));
     };
     cluster_id::check(member.cluster, &first.cluster, OnMismatch::PermissionDenied)?;

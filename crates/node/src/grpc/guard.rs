@@ -140,7 +140,10 @@ impl AccessGuard {
     /// secret from the address of a node never waits, so that no attacker can cut nodes apart.
     async fn throttle(&self, credentials: &CallCredentials, is_right: bool) -> Result<(), Status> {
         let CallCredentials { remote, authorization, .. } = credentials;
-        let Some(from) = remote.address.filter(|_| !authorization.is_empty()) else { return Ok(()) };
+        if authorization.is_empty() {
+            return Ok(());
+        }
+        let Some(from) = remote.address else { return Ok(()) };
         let from = from.ip().to_canonical();
         let is_of_node = || {
             let is_there =
@@ -160,11 +163,12 @@ impl AccessGuard {
             }
             tokio::time::sleep(turn.delay).await;
         }
-        match turn.is_refused {
-            true => Err(ErrorKind::Denied.attach(Status::resource_exhausted(
+        if turn.is_refused {
+            Err(ErrorKind::Denied.attach(Status::resource_exhausted(
                 "too many failed logins from this address: try again later",
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 
@@ -191,17 +195,18 @@ impl AdmittedRpc {
         let changed = self.maps.as_mut().filter(|maps| maps.has_changed().unwrap_or(false));
         let is_due = changed.map(watch::Receiver::mark_unchanged).is_some()
             || self.expires_ms.is_some_and(|expires_ms| expires_ms <= clock::wall_ms());
-        match is_due {
-            true => {
-                self.guard.authorize(&self.credentials, self.guard.authenticate(&self.credentials)).map(drop)
-            }
-            false => Ok(()),
+        if is_due {
+            self.guard.authorize(&self.credentials, self.guard.authenticate(&self.credentials)).map(drop)
+        } else {
+            Ok(())
         }
     }
 
     async fn confirm(&mut self, check: RequestCheck) -> Result<(), Status> {
         let member = self.guard.process.member.borrow().clone();
-        if let Some(member) = member.filter(|_| check == RequestCheck::Leased) {
+        if let Some(member) = member
+            && check == RequestCheck::Leased
+        {
             member.confirm_map().await?;
         }
         self.recheck()

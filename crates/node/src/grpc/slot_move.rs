@@ -9,13 +9,12 @@ use meridian_proto::{
     MessageLimits,
     meta::{self, command::Kind},
     slots::{
-        CloseRequest, CloseResponse, CopyChunk, EndRequest, EndResponse, LendRequest, LendResponse, Moving,
-        PullRequest, PullResponse, ReadRequest, ReadResponse, ReopenRequest, ReopenResponse, add_service,
-        slots_server::Slots,
+        CopyChunk, EndRequest, EndResponse, Moving, PullRequest, PullResponse, ReopenRequest, ReopenResponse,
+        add_service, slots_server::Slots,
     },
 };
 use meridian_router::{limits::MESSAGE_BYTES, local::Replica};
-use meridian_topology::{Database, DatabaseId, Feature, ShardId, SlotMove};
+use meridian_topology::{Database, DatabaseId, ShardId, SlotMove};
 use tonic::{Request, Response, Status, service::Routes};
 
 use crate::{
@@ -53,18 +52,6 @@ impl Slots for SlotMoveHandler {
         pull(&*self.member()?, request.into_inner()).await.map(Response::new)
     }
 
-    async fn lend(&self, request: Request<LendRequest>) -> Result<Response<LendResponse>, Status> {
-        lend(&*self.member()?, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
-        read(&*self.member()?, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn close(&self, request: Request<CloseRequest>) -> Result<Response<CloseResponse>, Status> {
-        close(&*self.member()?, request.into_inner()).await.map(Response::new)
-    }
-
     async fn reopen(&self, request: Request<ReopenRequest>) -> Result<Response<ReopenResponse>, Status> {
         reopen(&*self.member()?, request.into_inner()).await.map(Response::new)
     }
@@ -94,15 +81,12 @@ fn led(member: &Member, moving: Option<Moving>) -> Result<(Arc<Shard>, DatabaseI
 /// A chunk for another region. Its bytes count as usage of the database.
 fn compressed(shard: &Shard, database: DatabaseId, sequence: u64, items: bytes::Bytes) -> CopyChunk {
     let owners = [meridian_topology::OwnedBytes { owner: Some(database), end: items.len() }];
-    let compressed = meridian_raft::compression::for_abroad(&items, &owners, true, &**shard.state());
+    let compressed = meridian_raft::compression::for_abroad(&items, &owners, &**shard.state());
     CopyChunk { sequence, is_compressed: compressed.is_some(), items: compressed.unwrap_or(items) }
 }
 
 pub(crate) async fn pull(member: &Member, request: PullRequest) -> Result<PullResponse, Status> {
     let (shard, database, version) = led(member, request.r#move.clone())?;
-    if !member.format.get().has(Feature::StreamedMoves) {
-        return Err(Status::unavailable("this node does not write the cluster's format yet"));
-    }
     // Freeing the previous step's keys may take minutes, and is no failure of this one.
     if shard.slot_move_step(database) == Some(SlotMoveStep::Freeing) {
         return Ok(PullResponse::default());
@@ -118,8 +102,7 @@ pub(crate) async fn pull(member: &Member, request: PullRequest) -> Result<PullRe
         || shard.with_copies(|engine| engine.resume_slot_copy(copy, imported, request.received, number));
     let mut resumed = resume();
     if resumed == Err(SlotCopyError::NotLent) {
-        let PullRequest { r#move, to, runs, .. } = request.clone();
-        lend(member, LendRequest { r#move, to, runs, have: 0 }).await?;
+        lend(&shard, database, version, &request).await?;
         resumed = resume();
     }
     let is_abroad = request.region != member.region();
@@ -128,8 +111,7 @@ pub(crate) async fn pull(member: &Member, request: PullRequest) -> Result<PullRe
     let backlog = shard.with_copies(|engine| engine.slot_copy_backlog(database, request.received));
     let is_due = request.may_close && backlog.is_some_and(|bytes| bytes <= CLOSE_BYTES_MAX);
     if resumed.is_ok() && (is_due || shard.slot_move_step(database) == Some(SlotMoveStep::Closed)) {
-        response.rest =
-            Some(close(member, CloseRequest { r#move: request.r#move, have: u64::MAX }).await?.rest);
+        response.rest = Some(close(member, &shard, database, version).await?);
         bytes_max = bytes_max.max(CLOSE_BYTES_MAX + CHUNK_BYTES);
     }
     let read = async {
@@ -172,46 +154,44 @@ pub(crate) async fn pull(member: &Member, request: PullRequest) -> Result<PullRe
     Ok(response)
 }
 
-async fn lend(member: &Member, request: LendRequest) -> Result<LendResponse, Status> {
-    let (shard, database, version) = led(member, request.r#move)?;
+/// Makes the shard track the changes of the slots that a pull names.
+async fn lend(
+    shard: &Shard,
+    database: DatabaseId,
+    version: u64,
+    request: &PullRequest,
+) -> Result<(), Status> {
     if shard.slot_move_step(database).is_none() && shard.verdict().is_suspect() {
         return Err(Status::failed_precondition("the replicas of the shard have not been found equal"));
     }
     let to = request.to;
-    let runs = request.runs;
+    let runs = request.runs.clone();
     let in_flight = SlotMove::try_from(meta::Move { version, runs, to, given_up: false });
     let SlotMove { to, runs, .. } = in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let order = SlotMoveOrder::TrackChanges { version, to, runs, have: request.have };
-    shard.order(database, order).await.map_err(status)?;
-    Ok(LendResponse {})
-}
-
-async fn read(member: &Member, request: ReadRequest) -> Result<ReadResponse, Status> {
-    let (shard, database, version) = led(member, request.r#move)?;
-    let lent =
-        shard.with_copies(|engine| engine.slot_move_chunk(database, version, &request.position, CHUNK_BYTES));
-    let lent = lent.map_err(|error| Status::failed_precondition(error.to_string()))?;
-    // The target must not get writes that this shard can still lose.
-    shard.sync().await.map_err(|_| status(SlotMoveOrderError::Unsure))?;
-    Ok(ReadResponse { chunk: lent.chunk.into(), last: lent.is_last })
+    let order = SlotMoveOrder::TrackChanges { version, to, runs, have: 0 };
+    shard.order(database, order).await.map(drop).map_err(status)
 }
 
 fn is_cancelled(database: &Database, version: u64) -> bool {
     database.moving.as_ref().is_some_and(|moving| moving.version == version && moving.given_up)
 }
 
-async fn close(member: &Member, request: CloseRequest) -> Result<CloseResponse, Status> {
-    let (shard, database, version) = led(member, request.r#move)?;
+/// Makes the cutover, and returns the state that is not in keys.
+async fn close(
+    member: &Member,
+    shard: &Shard,
+    database: DatabaseId,
+    version: u64,
+) -> Result<bytes::Bytes, Status> {
     if member.current_map.map().databases.get(&database).is_some_and(|known| is_cancelled(known, version)) {
         // The target's map may lag. A recovered source has closed its slots without waiting for prepared transactions, so
         // their commits would miss the last changes, and be dropped with the slots.
         return Err(Status::failed_precondition("the move has been cancelled"));
     }
-    let order = SlotMoveOrder::Close { version, have: request.have };
+    let order = SlotMoveOrder::Close { version, have: u64::MAX };
     match shard.order(database, order).await.map_err(status)? {
-        SlotMoveOutcome::Rest(rest) => Ok(CloseResponse { rest, left_bytes: 0 }),
-        SlotMoveOutcome::Left(left_bytes) => Ok(CloseResponse { left_bytes, ..CloseResponse::default() }),
-        SlotMoveOutcome::Nothing => {
+        SlotMoveOutcome::Rest(rest) => Ok(rest),
+        SlotMoveOutcome::Left(_) | SlotMoveOutcome::Nothing => {
             Err(Status::internal("the shard returned no result for closing the slots"))
         }
     }

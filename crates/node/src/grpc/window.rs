@@ -20,17 +20,7 @@ use crate::cluster_map::current::CurrentMap;
 /// How long a starting node waits for another one to tell its format.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Refuses a caller unless its request shows that it runs the previous release or a later one.
-pub(crate) fn check(is_recent: bool) -> Result<(), Status> {
-    if is_recent { Ok(()) } else { Err(Status::failed_precondition(TooOld("this process").to_string())) }
-}
-
-/// Like [`check`], for a request with the caller's format.
-pub(crate) fn check_format(format: u32) -> Result<(), Status> {
-    check(Format::from(format).includes(Format::PREVIOUS))
-}
-
-/// Checks the call of the method at `path` in a cluster that writes `cluster`. An older caller may only read reports, end
+/// Checks the call of the method at `path` in a cluster that writes `cluster`. A caller of the previous release may only read reports, end
 /// its drill, and do what a proxy needs for the commands of its clients.
 ///
 /// # Errors
@@ -39,9 +29,7 @@ pub(crate) fn check_call(cluster: Format, path: &str, headers: &HeaderMap) -> Re
     let stated =
         headers.get(Bearer::FORMAT_HEADER).and_then(|format| format.to_str().ok()?.parse::<u32>().ok());
     let stated = stated.map_or(Format::FIRST, Format::from);
-    let is_too_old = !stated.includes(Format::PREVIOUS);
-    // Such a proxy does not log the reason, so this is checked here, where the node logs it.
-    if is_too_old && method_of(path) == ("ExecService", "Exec") {
+    if !stated.includes(Format::PREVIOUS) {
         return Err(TooOld("this process").to_string());
     }
     let is_harmless = is_report(path)
@@ -51,11 +39,8 @@ pub(crate) fn check_call(cluster: Format, path: &str, headers: &HeaderMap) -> Re
                 | ("AdminService", "ChangeUsers" | "ReportUsage" | "ReportLoad" | "ReadAudit" | "Heal")
                 | ("Consistency", "Check")
         );
-    if is_harmless || stated.includes(cluster.raised_to(Format::PREVIOUS)) {
+    if is_harmless || stated.includes(cluster) {
         return Ok(());
-    }
-    if is_too_old {
-        return Err(TooOld("this process").to_string());
     }
     Err(format!(
         "the cluster writes format {cluster}, which this process does not know: run the cluster's version of meridian, 0.{cluster}"
@@ -122,7 +107,7 @@ mod tests {
         ] {
             assert_eq!(check_call(Format::NEWEST, path, &previous).is_ok(), is_harmless, "{path}");
             assert_eq!(check_call(Format::PREVIOUS, path, &previous), Ok(()), "{path}");
-            assert_eq!(check_call(Format::FIRST, path, &HeaderMap::new()).is_ok(), is_harmless, "{path}");
+            assert!(check_call(Format::FIRST, path, &HeaderMap::new()).is_err(), "{path}");
             assert_eq!(check_call(Format::NEWEST, path, &own), Ok(()), "{path}");
         }
         assert_eq!(check_call(Format::NEWEST, "/exec.ExecService/Exec", &previous), Ok(()));

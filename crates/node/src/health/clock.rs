@@ -139,7 +139,7 @@ impl NodeClock {
     pub(crate) fn read(&self) -> NodeClocks {
         let reported = matches!(*self.source.lock(), TimeSource::Cluster { .. });
         let (now, wall_us) = clock::both_micros();
-        let time = self.ahead().filter(|_| reported).map(|ahead| now.saturating_add_signed(ahead));
+        let time = if reported { self.ahead().map(|ahead| now.saturating_add_signed(ahead)) } else { None };
         NodeClocks { wall_us, time_us: time.unwrap_or_default() }
     }
 
@@ -159,7 +159,9 @@ impl NodeClock {
 
     /// Adopts the time from a node that is not the meta leader, but only if no time is known yet.
     pub(crate) fn take_from_peer(&self, sent: u64, answer: Option<&ClusterTime>) {
-        if let Some(answer) = answer.filter(|_| self.ahead().is_none()) {
+        if let Some(answer) = answer
+            && self.ahead().is_none()
+        {
             let (now, wall) = clock::both_micros();
             self.adopt(answer, sent, now, wall);
         }

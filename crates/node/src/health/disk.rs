@@ -167,10 +167,7 @@ fn limit_log_space(member: &Member, full: bool, cramped: bool, reads: &mut ReadA
         let voters: BTreeSet<NodeId> =
             map.shards.get(&shard.id()).into_iter().flat_map(|info| info.voters()).collect();
         let most_are_full = 2 * voters.intersection(&without_room).count() >= voters.len().max(1);
-        let room = match full || most_are_full {
-            true => Some(0),
-            false => cramped.then(|| left / shards.len() as u64),
-        };
+        let room = if full || most_are_full { Some(0) } else { cramped.then(|| left / shards.len() as u64) };
         let largest = match (most_are_full, full) {
             (true, _) => 0,
             // Another node is about to take over the leadership.

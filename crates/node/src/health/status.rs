@@ -78,7 +78,6 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
         unprotected: process.is_unprotected(),
         has_example_secret: process.options.secrets.includes(EXAMPLE_SECRET),
-        has_comment_secret: process.options.secrets.has_comment(),
         accepts_plaintext: process.options.dialer.tls().is_some_and(|tls| !tls.is_required()),
         architecture: std::env::consts::ARCH.to_owned(),
         has_master_key: process.options.keys.has_master(),

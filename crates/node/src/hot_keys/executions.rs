@@ -66,7 +66,9 @@ impl Observed for TimedBatch<'_> {
             return;
         }
         let mut executions = self.hot_keys.executions.lock();
-        if let Some(words) = words(call).filter(|_| executions.len() < PENDING_MAX) {
+        if let Some(words) = words(call)
+            && executions.len() < PENDING_MAX
+        {
             let micros = took.as_micros() as u64;
             executions.push(SlowCommand {
                 database: self.database.0,

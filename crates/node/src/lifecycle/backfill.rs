@@ -59,7 +59,10 @@ impl SpoolReplica {
         loop {
             tokio::time::sleep(period).await;
             let snapshot_index = self.spooler.progress().snapshot_index;
-            let Some(group) = self.local.group(shard).filter(|_| snapshot_index != backfilled) else {
+            if snapshot_index == backfilled {
+                continue;
+            }
+            let Some(group) = self.local.group(shard) else {
                 continue;
             };
             let leader = group.leadership().borrow().leader;

@@ -88,10 +88,7 @@ pub(crate) async fn begin(process: &NodeProcess) -> Result<BootstrapGuard<'_>, I
         }));
         let answers = answers.await;
         bootstrap_guard.nodes = SeedNodes::of(own, &answers);
-        match judge(own, &answers)? {
-            true => return Ok(bootstrap_guard),
-            false => retry.wait().await,
-        }
+        if judge(own, &answers)? { return Ok(bootstrap_guard) } else { retry.wait().await }
     }
 }
 

@@ -162,7 +162,9 @@ async fn caught_up(leader: NodeId, group: &Group, voters: &BTreeSet<NodeId>) -> 
             return Ok(());
         }
         let is_silent = |node: &&NodeId| is_straggler(&status, **node);
-        if let Some(silent) = late.iter().find(is_silent).filter(|_| begun.elapsed() >= STRAGGLER_TIMEOUT) {
+        if let Some(silent) = late.iter().find(is_silent)
+            && begun.elapsed() >= STRAGGLER_TIMEOUT
+        {
             let mut new = ready.difference(&status.voters);
             let grows = ready.len() > status.voters.len() && ready.is_superset(&status.voters);
             if grows && !new.any(|node| is_silent(&node)) {
@@ -189,7 +191,10 @@ async fn commit_voters(leader: NodeId, group: &Group, voters: BTreeSet<NodeId>) 
             **node != leader && status.silent_for.get(node).is_none_or(|silent| *silent >= waited)
         };
         let silent: Vec<&NodeId> = voters.iter().filter(is_silent).collect();
-        let Some(first) = silent.first().filter(|_| 2 * silent.len() >= voters.len()) else { break };
+        if 2 * silent.len() < voters.len() {
+            break;
+        }
+        let Some(first) = silent.first() else { break };
         retry.wait().await.map_err(|Expired| unanswered(**first))?;
     }
     group.change_voters(voters).await.map_err(|error| Status::unavailable(error.to_string()))

@@ -387,7 +387,8 @@ impl LocalReplicas {
         self.host.close(shard, false).await?;
         release(left).await;
         let first = if shard == ShardId::META { adoption(&map) } else { recovery_entry(&map, shard) };
-        let begun = meridian_raft::force_single_voter(log, shard, self.node, info.leader_term, first).await;
+        let begun =
+            meridian_raft::force_single_voter(log, shard, self.node, info.leader_term, Some(first)).await;
         self.open(&map, shard, info).await.map_err(io::Error::other)?;
         begun
     }
@@ -396,7 +397,9 @@ impl LocalReplicas {
     /// data in memory.
     pub(crate) fn leave_all(&self) {
         let shards: Vec<ShardId> = self.groups.read().keys().copied().collect();
-        shards.into_iter().for_each(|shard| drop(self.leave(shard)));
+        for shard in shards.into_iter() {
+            drop(self.leave(shard));
+        }
     }
 
     /// Stops serving a replica, in preparation for closing it.

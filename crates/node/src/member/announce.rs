@@ -11,7 +11,7 @@ use meridian_proto::{
     meta::{self, AnnounceNode, command::Kind},
 };
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{Feature, NodeInfo};
+use meridian_topology::NodeInfo;
 use tonic::Code;
 
 use super::Member;
@@ -63,14 +63,12 @@ impl Member {
     /// This node's updated map entry, if the map's has outdated client addresses or an outdated secret fingerprint.
     fn news(&self) -> Option<NodeInfo> {
         let map = self.current_map.map();
-        let known = map.nodes.get(&self.id).filter(|_| map.format.has(Feature::Listeners))?;
+        let known = map.nodes.get(&self.id)?;
         let mut node = known.clone();
         if let Some(ClientListeners { usual, named }) = self.client_listeners.borrow().clone() {
             (node.client_address, node.listeners) = (usual, named);
         }
-        if map.format.has(Feature::SecretFingerprints) {
-            node.secret = self.secret;
-        }
+        node.secret = self.secret;
         (!serves_alike(&node, known)).then_some(node)
     }
 }

@@ -13,7 +13,7 @@ use meridian_proto::admin::{
 };
 use meridian_rt::{Backoff, Retry, net::Pool};
 use meridian_topology::{
-    BackupChange, BackupJob, BackupOutcome, BackupSchedule, ClusterMap, DatabaseChange, Feature, ShardId,
+    BackupChange, BackupJob, BackupOutcome, BackupSchedule, ClusterMap, DatabaseChange, ShardId,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -86,7 +86,7 @@ impl Member {
         let id = self.id;
         let watched = move |map: &ClusterMap| {
             let leads = map.shards.get(&ShardId::META).is_some_and(|meta| meta.leader_hint == Some(id));
-            map.backups.schedule.clone().filter(|_| leads && map.format.has(Feature::DestinationMarkers))
+            if leads { map.backups.schedule.clone() } else { None }
         };
         let mut maps = self.map();
         self.tasks.spawn("destination watch", async move {

@@ -294,7 +294,9 @@ fn work_shares(
     let mut parts = vec![keyless; boundaries.0.len() + 1];
     for one in calls {
         let keys = &one.call.keys;
-        keys.iter().for_each(|key| parts[boundaries.part(key.slot)] += share(one) / keys.len() as f64);
+        for key in keys.iter() {
+            parts[boundaries.part(key.slot)] += share(one) / keys.len() as f64;
+        }
     }
     parts
 }

@@ -7,7 +7,7 @@ use meridian_engine::{ArchiveOrder, ArchiveScope};
 use meridian_proto::admin::{ClosedArchive, ShardArchive};
 use meridian_raft::ProposeError;
 use meridian_rt::clock::{Instant, wall_ms};
-use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId};
+use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 
 use super::{
     Shard, Shards,
@@ -69,13 +69,14 @@ impl Shard {
         if scope == state.scope || map.epoch.0 < state.epoch {
             return true;
         }
-        if !self.group.can_propose() || !self.format.get().has(Feature::Archive) {
+        if !self.group.can_propose() {
             return !self.group.leadership().borrow().ready;
         }
         // The shard ignores the order if a dropped database has prepared a write meanwhile.
-        let order = match map.backups.continues(state.scope.generation) {
-            true => ArchiveOrder::HandOver { epoch: map.epoch.0, scope: scope.clone() },
-            false => ArchiveOrder::Configure { epoch: map.epoch.0, scope: scope.clone() },
+        let order = if map.backups.continues(state.scope.generation) {
+            ArchiveOrder::HandOver { epoch: map.epoch.0, scope: scope.clone() }
+        } else {
+            ArchiveOrder::Configure { epoch: map.epoch.0, scope: scope.clone() }
         };
         self.order_archive(&order).await.is_ok() && self.spool_progress().state.scope == scope
     }

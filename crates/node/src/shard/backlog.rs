@@ -110,7 +110,7 @@ impl Backlog {
             ReadStart::Opening { version, version_min } => {
                 let first = self.openings.iter().find(|(_, opened)| *opened > version_min);
                 let has_wanted = self.openings.iter().any(|(_, opened)| *opened == version);
-                first.filter(|_| has_wanted).map(|(index, _)| index - 1)
+                if has_wanted { first.map(|(index, _)| index - 1) } else { None }
             }
         };
         let after = after.ok_or(BacklogError::Lacks)?;
@@ -320,7 +320,8 @@ impl Shard {
                 |backlog: &Backlog| backlog.batches.back().map_or(backlog.since, |(index, _)| *index);
             serves.then(|| Ok((self.state.index(), self.with_backlog(database, recording, changed)?)))
         });
-        last.flatten().filter(|_| led && self.group.can_read()).ok_or(BacklogError::NotLeader)?
+        let last = if led && self.group.can_read() { last.flatten() } else { None };
+        last.ok_or(BacklogError::NotLeader)?
     }
 }
 

@@ -169,7 +169,7 @@ pub(super) async fn supervise(shard: Weak<Shard>) {
         tokio::time::sleep(ABANDONED_POLL_INTERVAL).await;
         let Some(shard) = shard.upgrade() else { return };
         let leads = shard.leads().is_ok();
-        leads_since = leads_since.filter(|_| leads).or_else(|| leads.then(clock::Instant::now));
+        leads_since = if leads { leads_since.or_else(|| Some(clock::Instant::now())) } else { None };
         let in_grace_period = leads_since.is_none_or(|since| since.elapsed() < PROXY_CLAIM_TIMEOUT);
         let now_ms = shard.now_ms();
         let (lost, abandoned) = shard.state.with_waiters(|questions, engine| {

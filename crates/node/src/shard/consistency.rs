@@ -14,7 +14,7 @@ use meridian_command::{EngineCommand, wire};
 use meridian_engine::{Digest, Engine, ExportHandle, Verdict, entry::SectionHead};
 use meridian_raft::ProposeError;
 use meridian_rt::{blocking, clock::Instant};
-use meridian_topology::{DatabaseId, Feature};
+use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
@@ -126,11 +126,6 @@ impl Shard {
         self.state.consistency().verdict.borrow().clone()
     }
 
-    /// Whether the cluster writes a format that has consistency checks.
-    pub(crate) fn is_checked(&self) -> bool {
-        self.format.get().has(Feature::ConsistencyChecks)
-    }
-
     /// The last `count` rolling hashes up to an index.
     pub(crate) fn hashes(&self, count: u32, up_to: u64) -> RollingHashes {
         self.state.consistency().hashes.lock().last(count, up_to)
@@ -170,10 +165,6 @@ impl Shard {
     pub(crate) async fn propose_verdict(&self, term: u64, verdict: &Verdict) -> Result<(), ProposeError> {
         if self.leadership.borrow().term != term {
             return Err(ProposeError::NotLeader { leader: None });
-        }
-        let mut verdict = verdict.clone();
-        if !self.format.get().has(Feature::DivergenceEnds) {
-            verdict.reconciled_ms = 0;
         }
         self.propose_own(EngineCommand::Verdict, &verdict.encode()).await
     }

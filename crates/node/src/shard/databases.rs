@@ -15,7 +15,7 @@ use meridian_command::{EngineCommand, Protocol, settings::Settings, wire};
 use meridian_engine::{Engine, MemoryLimit, encode_fence, entry::SectionHead};
 use meridian_raft::{ProposalReply, ProposeError};
 use meridian_rt::{Backoff, Retry, clock::Instant};
-use meridian_topology::{ClusterMap, Database, DatabaseId, DatabaseMode, Feature, Fence, ShardId, SlotRange};
+use meridian_topology::{ClusterMap, Database, DatabaseId, DatabaseMode, Fence, ShardId, SlotRange};
 use tokio::sync::watch;
 
 use super::{Shard, state::AppliedEntry};
@@ -110,20 +110,9 @@ impl Shard {
         if !self.configure_archive(map).await {
             return false;
         }
-        let is_fenced = |id: &DatabaseId| map.databases[id].fence.token > 0;
-        let has_work_limits = map.format.has(Feature::WorkQuota);
-        unchecked.retain(|id| {
-            self.database(map, *id).is_some()
-                && (*id != DatabaseId::DEFAULT || is_fenced(id) || has_work_limits)
-        });
+        unchecked.retain(|id| self.database(map, *id).is_some());
         if unchecked.is_empty() {
             return true;
-        }
-        let has_fences = unchecked.iter().any(is_fenced);
-        let lacks = |feature| !self.format.get().has(feature);
-        if has_fences && lacks(Feature::Modes) || has_work_limits && lacks(Feature::WorkQuota) {
-            // This node has yet to mark its directory with the map's format.
-            return false;
         }
         if !self.group.can_propose() {
             // A leader must keep polling: it can regain its lease, or fail a transfer, without any leadership event.
@@ -142,7 +131,9 @@ impl Shard {
                 let calls = (missing.len() < DATABASES_PER_ENTRY)
                     .then(|| missing_commands(engine, self.id, *id, database));
                 let matches = calls.as_ref().is_some_and(Vec::is_empty);
-                missing.extend(calls.filter(|_| !matches).map(|calls| (*id, calls)));
+                if !matches {
+                    missing.extend(calls.map(|calls| (*id, calls)));
+                }
                 // Keep polling while a database is dropped: an in-flight write may still reach it and require another
                 // flush. Also while slots are leaving, after which a memory limit may be lowered.
                 let is_leaving =
@@ -150,9 +141,10 @@ impl Shard {
                 !matches || database.dropped || is_leaving || database.moving.is_some()
             });
         };
-        match is_long {
-            true => meridian_rt::blocking::in_place(|| self.state.with_engine(compare)),
-            false => self.state.with_engine(compare),
+        if is_long {
+            meridian_rt::blocking::in_place(|| self.state.with_engine(compare))
+        } else {
+            self.state.with_engine(compare)
         }
         if missing.is_empty() {
             return unchecked.is_empty();
@@ -199,7 +191,7 @@ impl Shard {
     pub(crate) fn fence(&self, database: DatabaseId, slots: &[SlotRange]) -> Option<Fence> {
         let led = self.group.can_read();
         let fence = self.state.try_with_engine(|engine| engine.fence_of_slots(database, slots))?;
-        fence.filter(|_| led && self.group.can_read())
+        if led && self.group.can_read() { fence } else { None }
     }
 }
 
@@ -221,11 +213,12 @@ fn missing_commands(
     database: &Database,
 ) -> Vec<InternalCommand> {
     let enforced = engine.fence(id);
-    let desired = match database.dropped {
+    let desired = if database.dropped {
         // The flush must pass, and no restore may write after it.
-        true => (!enforced.is_open() || enforced.restriction.is_some() || enforced.run != 0)
-            .then_some(Fence::new(DatabaseMode::Open, u64::MAX)),
-        false => Some(database.fence).filter(|desired| desired.token > enforced.token),
+        (!enforced.is_open() || enforced.restriction.is_some() || enforced.run != 0)
+            .then_some(Fence::new(DatabaseMode::Open, u64::MAX))
+    } else {
+        Some(database.fence).filter(|desired| desired.token > enforced.token)
     };
     let fence = desired.map(|fence| InternalCommand(EngineCommand::SetFence, vec![encode_fence(fence)]));
     let max_work = if database.dropped { 0 } else { database.limits.max_work };
@@ -282,8 +275,8 @@ fn missing_settings(
 /// Default settings with the given eviction policy. A policy unknown to this version evicts nothing.
 fn eviction(policy: &str) -> Settings {
     let mut settings = Settings::default();
-    if let Some(setting) =
-        meridian_command::settings::find(b"maxmemory-policy").filter(|_| !policy.is_empty())
+    if let Some(setting) = meridian_command::settings::find(b"maxmemory-policy")
+        && !policy.is_empty()
         && let Err(reason) = setting.set(&mut settings, policy.as_bytes())
     {
         tracing::error!(

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_router::local::Batch;
-use meridian_topology::{DatabaseId, Feature};
+use meridian_topology::DatabaseId;
 
 use super::{Shard, notifications};
 
@@ -91,8 +91,7 @@ impl Shard {
 
     /// Returns the reply to a batch of one write that changes nothing, and replaces its command by that reply.
     pub(crate) fn answer_early(&self, batch: &mut Batch) -> Option<Bytes> {
-        if batch.count != 1 || !self.format.get().has(Feature::EarlyReplies) || !self.log_space.admits_reads()
-        {
+        if batch.count != 1 || !self.log_space.admits_reads() {
             return None;
         }
         let reply = self.answer_dry_run(batch.database, batch.slot_version, &batch.commands)?;

@@ -11,7 +11,7 @@ use meridian_engine::{
 use meridian_raft::{Group, ProposeError};
 use meridian_router::local::Batch;
 use meridian_rt::random;
-use meridian_topology::{ClusterMap, Durability, Feature};
+use meridian_topology::{ClusterMap, Durability, Format};
 use parking_lot::Mutex;
 
 use super::Shard;
@@ -77,7 +77,7 @@ fn may_be_lost(command: EngineCommand) -> bool {
 pub(super) fn resumption(term: u64) -> Bytes {
     // A time of 0 leaves the shard's time at that of the last entry that has survived.
     let header = Header { time_ms: 0, seed: random::next_u64() };
-    let mut builder = Builder::with_format(Feature::Durability.format(), header);
+    let mut builder = Builder::with_format(Format::PREVIOUS, header);
     builder.admit(0);
     builder.claim(std::iter::empty());
     let record = wire::record(EngineCommand::Durability, &[&DurabilityOrder::Resume(term).encode()]);
@@ -99,7 +99,7 @@ impl Shard {
         if self.durability().epoch >= info.durability.changed_at {
             return true;
         }
-        if !self.group.can_propose() || !self.format.get().has(Feature::Durability) {
+        if !self.group.can_propose() {
             return !self.group.leadership().borrow().ready;
         }
         let order = DurabilityOrder::Set(info.placement.durability, info.durability.changed_at);

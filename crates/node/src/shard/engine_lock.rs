@@ -65,7 +65,7 @@ impl<T> EngineLock<T> {
         } else if guard.is_some() && self.long.load(Ordering::Relaxed) {
             self.long.store(false, Ordering::Relaxed);
         }
-        guard.filter(|_| !self.broken.load(Ordering::Acquire))
+        if self.broken.load(Ordering::Acquire) { None } else { guard }
     }
 
     /// Locks for reading within `timeout`, also ahead of a writer that waits for other readers. Calls that overlap all
@@ -83,7 +83,8 @@ impl<T> EngineLock<T> {
 
     /// Returns a read guard for use on another thread, if the lock is available right now and not poisoned.
     pub(super) fn read_blocking(&self) -> Option<OwnedReadGuard<T>> {
-        self.lock.try_read_arc().filter(|_| !self.broken.load(Ordering::Acquire))
+        let guard = self.lock.try_read_arc()?;
+        (!self.broken.load(Ordering::Acquire)).then_some(guard)
     }
 
     /// Locks for writing, however long that takes.

@@ -12,7 +12,7 @@ use meridian_engine::{
     entry::{Builder, SectionHead},
 };
 use meridian_router::limits::ENTRY_BYTES;
-use meridian_topology::{DatabaseId, Feature};
+use meridian_topology::DatabaseId;
 
 use super::ShardState;
 
@@ -146,7 +146,7 @@ impl Evictions {
         }
         for database in &self.full {
             let mut commands = Vec::new();
-            let is_far_over = builder.format().has(Feature::Budgets) && self.far_over.contains(database);
+            let is_far_over = self.far_over.contains(database);
             record(&mut commands, EngineCommand::MemoryFull, 0, if is_far_over { &[b"far"] } else { &[] });
             section(builder, *database, 1, &commands);
         }
@@ -162,7 +162,9 @@ pub(super) fn hold_back(builder: &mut Builder, command: EngineCommand, databases
     }
     let mut commands = Vec::new();
     record(&mut commands, command, 0, &[]);
-    databases.iter().for_each(|database| section(builder, *database, 1, &commands));
+    for database in databases.iter() {
+        section(builder, *database, 1, &commands);
+    }
     databases.len()
 }
 

@@ -50,7 +50,11 @@ impl Shard {
         copies: &[CopyScope],
     ) -> Result<Vec<Option<ExportHandle>>, ExportError> {
         let positions = self.group.can_read().then(|| self.state.copy_positions(copies));
-        positions.filter(|_| self.group.can_read()).ok_or(ExportError::NotLeader)
+        if self.group.can_read() {
+            positions.ok_or(ExportError::NotLeader)
+        } else {
+            Err(ExportError::NotLeader)
+        }
     }
 }
 

@@ -127,9 +127,10 @@ impl Shard {
     ) -> Option<(Bytes, ReadPoint)> {
         let generation = self.state.generation()?;
         // Only the leader knows that a database is still closed.
-        let age = self.fresh(wanted).filter(|_| {
-            self.state.try_with_engine(|engine| engine.documents(database).is_closed()) == Some(false)
-        })?;
+        let age = self.fresh(wanted)?;
+        if self.state.try_with_engine(|engine| engine.documents(database).is_closed()) != Some(false) {
+            return None;
+        }
         let BatchOutcome::Done(replies) = self.query(database, wanted.slot_version, commands, false).await
         else {
             return None;
@@ -146,7 +147,10 @@ impl Shard {
         commands: Bytes,
     ) -> Option<(Bytes, ReadPoint)> {
         let permit = self.state.fairness().permit(database).await?;
-        let age = self.fresh(wanted).filter(|_| self.serves_since(database, wanted))?;
+        let age = self.fresh(wanted)?;
+        if !self.serves_since(database, wanted) {
+            return None;
+        }
         let guard = self.state.read_blocking()?;
         // No entry is applied while the read guard is held.
         let index = self.state.index();

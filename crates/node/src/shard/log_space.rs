@@ -119,7 +119,7 @@ impl LogSpace {
         self.admits_reads()
     }
 
-    /// Takes the space for a batch. With `may_replace`, its refused commands may be replaced by their error. `may_write`
+    /// Takes the space for a batch. Its refused commands may be replaced by their error. `may_write`
     /// judges a script whose command permits writes.
     ///
     /// # Errors
@@ -128,7 +128,6 @@ impl LogSpace {
     pub(super) fn admit(
         &self,
         commands: &mut Bytes,
-        may_replace: impl FnOnce() -> bool,
         may_write: impl Fn(&Record<'_>) -> bool,
     ) -> Result<(), BatchOutcome> {
         if self.room.load(Relaxed) == UNLIMITED {
@@ -149,7 +148,7 @@ impl LogSpace {
             return Err(refusal);
         }
         if needs.contains(&Need::Grows) {
-            if fits || needs.iter().all(|need| *need == Need::Grows) || !may_replace() {
+            if fits || needs.iter().all(|need| *need == Need::Grows) {
                 return Err(refusal);
             }
             let calls = Records::new(commands).flatten().zip(needs);
@@ -180,9 +179,7 @@ mod tests {
         let space = LogSpace::default();
         space.limit(limits);
         let mut commands = records.concat().into();
-        space
-            .admit(&mut commands, || true, |call| call.args().get(1) != Some(&b"reads"[..]))
-            .map(|()| commands)
+        space.admit(&mut commands, |call| call.args().get(1) != Some(&b"reads"[..])).map(|()| commands)
     }
 
     fn call(command: C) -> Bytes {

@@ -94,7 +94,8 @@ impl LongRead {
             Some(Ok(looked)) if group.can_read() || looked.killed && batch.count == 1 => {
                 notifications::publish(&hub, &looked.effects);
                 let done = BatchOutcome::Done(replies.into());
-                match proposer.filter(|_| !looked.killed) {
+                let proposer = if looked.killed { None } else { proposer };
+                match proposer {
                     Some(proposer) => return proposer.answer_after_next(batch.ticket, done),
                     None => done,
                 }

@@ -144,7 +144,7 @@ impl ReplicaMemory {
         moves.retain(|_, ends| ends.values().any(|end| !end.is_done));
         let duplicated = |ends: &BTreeMap<ShardId, MoveEnd>| {
             let imported = ends.values().find(|end| end.imports_locally && !end.is_done).map(|end| end.bytes);
-            imported.or_else(|| ends.values().map(|end| end.bytes).min().filter(|_| ends.len() > 1))
+            imported.or_else(|| if ends.len() > 1 { ends.values().map(|end| end.bytes).min() } else { None })
         };
         let duplicates: u64 = moves.values().filter_map(duplicated).sum();
         self.node.duplicates.store(duplicates as usize, Ordering::Relaxed);

@@ -10,11 +10,14 @@
 //! A batch whose deadline has passed in the queue, or on its way there, does not enter the log. An entry that is
 //! proposed in time may commit later, but never after an entry that is proposed later, by this leader or another.
 
+mod hold;
 mod linger;
+mod own_entries;
 mod pacing;
+mod queue;
+mod replies;
 
 use std::{
-    collections::VecDeque,
     mem,
     sync::{
         Arc, Weak,
@@ -23,46 +26,31 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use meridian_command::{EngineCommand, wire};
-use meridian_engine::{
-    SectionResult, Victim,
-    entry::{self, Header, SectionHead},
-};
-use meridian_raft::{Group, Leadership, ProposalReply, ProposeError};
+use meridian_command::EngineCommand;
+use meridian_engine::entry::{self, Header, SectionHead};
+use meridian_raft::{Group, Leadership};
 use meridian_router::{
     limits::{ENTRY_BYTES, ENTRY_ROOM, PART_BYTES},
-    local::{Batch, BatchOutcome, BatchTicket, Liveness, OutcomeSink, may_block},
+    local::{Batch, BatchOutcome, BatchTicket},
     pubsub::Hub,
 };
-use meridian_rt::Histogram;
-use meridian_rt::{
-    clock, random,
-    spans::{self, SampledWrite},
-};
-use meridian_topology::{DatabaseId, Feature, Format, NodeId, ShardId, WrittenFormat};
+use meridian_rt::{Histogram, clock, random};
+use meridian_topology::{Format, NodeId, ShardId, WrittenFormat};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, watch};
 
-use linger::{Linger, ORDER_DELAY, awaited_commands, is_order};
-use pacing::{ENTRIES_IN_FLIGHT_MAX, EntryPacer};
+pub(super) use hold::WriteHoldGuard;
+use linger::awaited_commands;
+use own_entries::{evict_if_needed, propose_barrier, propose_evictions, propose_tick, tick_due};
+use queue::ProposalQueue;
+use replies::{answer, placeholder, refuse_stale};
 
 use super::{
     ShardState,
-    claims::SessionClaims,
     evictions::{Evictions, Evictors, hold_back},
-    scripts::{ScriptLanes, is_script_read, take_out},
-    state::AppliedEntry,
+    scripts::take_out,
 };
-use crate::shard::notifications;
 
-/// While an entry is in flight, this many commands or bytes justify another one. With 32 commands, pipelining clients
-/// that connect directly to the leaders cost a seventh more CPU time; with 256, those that go through one process cost
-/// a sixteenth more.
-const COMMANDS_WORTH_AN_ENTRY: usize = 128;
-const BYTES_WORTH_AN_ENTRY: usize = 64 << 10;
-/// The target size of an entry. A single larger batch still forms one entry.
-const ENTRY_TARGET_BYTES: usize = 1 << 20;
 /// Evictions share an entry with commands if their keys total at most this many bytes.
 const VICTIMS_BESIDE_COMMANDS: usize = ENTRY_ROOM / 2;
 
@@ -70,44 +58,14 @@ const VICTIMS_BESIDE_COMMANDS: usize = ENTRY_ROOM / 2;
 const _: () = assert!(ENTRY_BYTES <= meridian_storage::ENTRY_BYTES_MAX, "the log takes every entry");
 const _: () = assert!(PART_BYTES + ENTRY_ROOM <= ENTRY_BYTES, "the largest part makes an entry");
 const _: () = assert!(entry::CLAIMS_MAX * 8 <= ENTRY_ROOM / 4, "claims fit beside victims and a part");
-/// Backpressure: the queue refuses batches while it holds more bytes than this.
-const QUEUE_BYTES_MAX: usize = 128 << 20;
-/// Expired keys are reclaimed in batches, this many milliseconds after the first one expires. With keys expiring
-/// constantly, an entry for every few of them would cost more than all other work. Clients never see an expired key
-/// either way. 10 and 40 ms make no clear difference to memory or latency.
-const EXPIRY_BATCH_DELAY_MS: u64 = 20;
 /// A candidate refuses the commands that wait for its election after this long.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a replica that cannot propose checks whether it has become leader and must propose a tick.
-const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
-
 #[derive(Debug)]
 pub(super) struct Proposer {
     queue: Arc<ProposalQueue>,
     state: Arc<ShardState>,
     group: Group,
     leadership: watch::Receiver<Leadership>,
-}
-
-#[derive(Debug)]
-struct ProposalQueue {
-    waiting: Mutex<QueuedBatches>,
-    /// Held while draining and proposing, so that batches enter the log in queue order.
-    turn: Mutex<()>,
-    in_flight: AtomicUsize,
-    /// Whether a tick (an empty entry that advances the shard's time) is in flight.
-    ticking: AtomicBool,
-    /// When the last tick failed. Delays the retry, which would otherwise be immediate because the key is still due.
-    tick_refused: Mutex<Option<clock::Instant>>,
-    /// Signalled when there is something to propose, or an entry has completed.
-    wakeup: Notify,
-    /// Chooses the keys to evict.
-    evictor: Mutex<Evictors>,
-    /// Where keyspace events are published.
-    hub: Arc<Hub>,
-    /// The format of the proposed entries.
-    format: WrittenFormat,
-    times: WriteTimes,
 }
 
 /// The latencies of the stages of writes proposed on this replica.
@@ -119,71 +77,6 @@ pub(super) struct WriteTimes {
     pub(super) majority: Histogram,
     /// The time taken to apply the entry.
     pub(super) apply: Histogram,
-}
-
-#[derive(Debug, Default)]
-struct QueuedBatches {
-    batches: VecDeque<Batch>,
-    commands: usize,
-    bytes: usize,
-    /// When the oldest batch started waiting.
-    since: Option<clock::Instant>,
-    /// The sampled writes among the batches, each with its open `queue` span.
-    traced: Vec<(SampledWrite, tracing::Span)>,
-    /// How many of the batches are reads with scripts.
-    scripts: usize,
-    /// Whether the first batch was held back only because it could not share the previous entry. It then need not wait
-    /// any longer.
-    held_back: bool,
-    /// Decides whether to wait for more commands after an entry completes.
-    linger: Linger,
-    /// The spacing of entries while others are in flight, and when the last one was proposed.
-    pacer: EntryPacer,
-    left_at: Option<clock::Instant>,
-    /// While this is active, no batch is proposed.
-    hold: Option<WriteHold>,
-    /// The number of holds so far, used to identify them.
-    holds: u64,
-    closed: bool,
-}
-
-/// A pause of writes, started by [`Proposer::hold`].
-#[derive(Debug)]
-struct WriteHold {
-    number: u64,
-    until: clock::Instant,
-    /// Receives `true` once all earlier proposals are applied, or `false` on failure.
-    begun: Option<oneshot::Sender<bool>>,
-}
-
-impl QueuedBatches {
-    /// Whether there is something to do once an entry has completed.
-    fn is_waited_for(&self) -> bool {
-        !self.batches.is_empty() || self.hold.is_some()
-    }
-
-    fn is_held(&self) -> bool {
-        self.hold.as_ref().is_some_and(|hold| clock::Instant::now() < hold.until)
-    }
-
-    /// When the batches are proposed without company, if all of them are [orders](is_order).
-    fn orders_due(&self) -> Option<clock::Instant> {
-        let has_only_orders = self.commands == 0 && self.batches.iter().all(is_order);
-        self.since.filter(|_| has_only_orders).map(|since| since + ORDER_DELAY)
-    }
-
-    fn is_worth_an_entry(&self) -> bool {
-        self.commands >= COMMANDS_WORTH_AN_ENTRY || self.bytes >= BYTES_WORTH_AN_ENTRY
-    }
-
-    /// When the next entry may be proposed, however small, while others are in flight.
-    fn paced_until(&self) -> Option<clock::Instant> {
-        Some(self.left_at? + self.pacer.distance()?)
-    }
-
-    fn is_its_turn(&self, now: clock::Instant) -> bool {
-        self.paced_until().is_some_and(|until| until <= now)
-    }
 }
 
 impl Proposer {
@@ -244,26 +137,6 @@ impl Proposer {
         !queue.waiting.lock().is_waited_for()
     }
 
-    /// Pauses queued and new batches for up to `at_most`. `None` if a hold is already active or the queue is closed.
-    ///
-    /// The receiver gets `true` once all earlier proposals are applied on this replica, or `false` on failure.
-    pub(super) fn hold(
-        self: &Arc<Self>,
-        at_most: Duration,
-    ) -> Option<(WriteHoldGuard, oneshot::Receiver<bool>)> {
-        let (begun, is_held) = oneshot::channel();
-        let mut waiting = self.queue.waiting.lock();
-        if waiting.closed || waiting.is_held() {
-            return None;
-        }
-        waiting.holds += 1;
-        let number = waiting.holds;
-        waiting.hold = Some(WriteHold { number, until: clock::Instant::now() + at_most, begun: Some(begun) });
-        drop(waiting);
-        self.queue.wakeup.notify_one();
-        Some((WriteHoldGuard { proposer: Arc::clone(self), number }, is_held))
-    }
-
     /// The latencies of the stages of writes.
     pub(super) fn times(&self) -> &WriteTimes {
         &self.queue.times
@@ -277,82 +150,6 @@ impl Proposer {
     }
 }
 
-/// A batch without commands that completes `ticket` with `outcome` once its entry is applied.
-fn placeholder(ticket: BatchTicket, outcome: BatchOutcome) -> Batch {
-    let sink = Arc::new(DeferredOutcome(Mutex::new(Some((ticket, outcome)))));
-    Batch {
-        database: DatabaseId::DEFAULT,
-        session: 0,
-        first_sequence: 0,
-        watermark: 0,
-        count: 0,
-        commands: Bytes::new(),
-        lane: 0,
-        slot_version: 0,
-        deadline: None,
-        ticket: BatchTicket { sink, number: 0 },
-    }
-}
-
-/// Replaces the batches that must not enter the log at `now`: those past their deadline, and blocking commands whose
-/// proxy has fallen silent since they arrived.
-///
-/// The proxy learns of the refusal before the outcomes of its later batches, which find a gap in the session. It
-/// resends those, and either resends the refused batch or fails it with an unknown outcome.
-fn refuse_stale(batches: &mut [Batch], claims: &SessionClaims, now: clock::Instant) {
-    for batch in batches.iter_mut().filter(|batch| batch.session != 0) {
-        let sink = &batch.ticket.sink;
-        let is_silent =
-            || sink.is_gone() || sink.liveness() == Liveness::Heartbeats && !claims.holds(batch.session);
-        if batch.deadline.is_some_and(|deadline| deadline <= now)
-            || may_block(batch.count, &batch.commands) && is_silent()
-        {
-            *batch = placeholder(batch.ticket.clone(), BatchOutcome::Busy);
-        }
-    }
-}
-
-/// Keeps writes paused until it is dropped or the hold times out.
-#[derive(Debug)]
-pub(super) struct WriteHoldGuard {
-    proposer: Arc<Proposer>,
-    number: u64,
-}
-
-impl WriteHoldGuard {
-    /// Resumes writes. Returns whether the hold was still active, so that no batch got through.
-    pub(super) fn release(&self) -> bool {
-        let queue = &self.proposer.queue;
-        let mut waiting = queue.waiting.lock();
-        let is_mine = waiting.hold.as_ref().is_some_and(|hold| hold.number == self.number);
-        let was_held = is_mine && waiting.is_held();
-        if is_mine {
-            waiting.hold = None;
-        }
-        drop(waiting);
-        queue.wakeup.notify_one();
-        was_held
-    }
-}
-
-impl Drop for WriteHoldGuard {
-    fn drop(&mut self) {
-        self.release();
-    }
-}
-
-/// An outcome that waits for an entry.
-#[derive(Debug)]
-struct DeferredOutcome(Mutex<Option<(BatchTicket, BatchOutcome)>>);
-
-impl OutcomeSink for DeferredOutcome {
-    fn complete(self: Arc<Self>, _: u64, entry: BatchOutcome) {
-        let Some((ticket, outcome)) = self.0.lock().take() else { return };
-        let outcome = if matches!(entry, BatchOutcome::Done(_)) { outcome } else { entry };
-        ticket.sink.complete(ticket.number, outcome);
-    }
-}
-
 impl Drop for Proposer {
     fn drop(&mut self) {
         let batches = {
@@ -362,7 +159,9 @@ impl Drop for Proposer {
         };
         // Complete the tickets on another task: a link may drop the last handle to the shard while it holds the lock
         // that completions take. Without a runtime, no caller is left to notify.
-        if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !batches.is_empty()) {
+        if let Some(runtime) = tokio::runtime::Handle::try_current().ok()
+            && !batches.is_empty()
+        {
             runtime.spawn(async move {
                 for batch in batches {
                     batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::NotLeader(None));
@@ -465,85 +264,6 @@ enum WakeReason {
     Due,
 }
 
-/// When to propose a tick, to reclaim expired keys, to serve blocked clients that wait for time to pass, or to log a step of
-/// the real time. `None` if nothing is due or a tick is in flight.
-fn tick_due(queue: &ProposalQueue, state: &ShardState, group: &Group) -> Option<clock::Instant> {
-    if queue.ticking.load(Ordering::Acquire) {
-        return None;
-    }
-    let has_stepped = state.clock().has_stepped() && queue.format.get().has(Feature::RealTimes);
-    let at = if has_stepped { 0 } else { state.next_due_ms()? };
-    let at = at.saturating_add(EXPIRY_BATCH_DELAY_MS);
-    let wait = Duration::from_millis(at.saturating_sub(state.clock().now_ms()));
-    let wait = if group.can_propose() { wait } else { wait.max(FOLLOWER_POLL_INTERVAL) };
-    let due = clock::Instant::now() + wait;
-    let refused = *queue.tick_refused.lock();
-    Some(refused.map_or(due, |refused| due.max(refused + FOLLOWER_POLL_INTERVAL)))
-}
-
-fn propose_tick(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group) {
-    if !group.can_propose() {
-        return;
-    }
-    queue.ticking.store(true, Ordering::Release);
-    let queue = Arc::clone(queue);
-    let entry = own_entry(queue.format.get(), state).finish();
-    group.propose_with(
-        state.durability.of_entry(group, &[]),
-        entry,
-        Box::new(move |result| {
-            *queue.tick_refused.lock() = result.is_err().then(clock::Instant::now);
-            if let Ok(reply) = result {
-                announce(&queue.hub, reply);
-            }
-            queue.ticking.store(false, Ordering::Release);
-            queue.wakeup.notify_one();
-        }),
-    );
-}
-
-/// Proposes an empty entry as a barrier, and reports through `applied` whether it was applied.
-fn propose_barrier(queue: &ProposalQueue, state: &ShardState, group: &Group, applied: oneshot::Sender<bool>) {
-    let entry = own_entry(queue.format.get(), state).finish();
-    let hub = Arc::clone(&queue.hub);
-    group.propose(
-        entry,
-        Box::new(move |result| {
-            let is_applied = result.map(|reply| announce(&hub, reply)).is_ok();
-            // The receiver may have been dropped.
-            let _ = applied.send(is_applied);
-        }),
-    );
-}
-
-/// Proposes evictions without waiting for a client command, unless some are in flight.
-fn evict_if_needed(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group) {
-    if !state.is_limited() || !group.can_propose() || !queue.evictor.lock().is_idle() {
-        return;
-    }
-    let evictions = Evictions::of(state, &mut queue.evictor.lock(), 0);
-    if !evictions.victims.is_empty() {
-        propose_evictions(queue, state, group, evictions);
-    }
-}
-
-/// Proposes an entry that contains only evictions.
-fn propose_evictions(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group, evictions: Evictions) {
-    let mut builder = own_entry(queue.format.get(), state);
-    evictions.begin(&mut builder);
-    let queue = Arc::clone(queue);
-    group.propose_with(
-        state.durability.of_entry(group, &[]),
-        builder.finish(),
-        Box::new(move |result| {
-            if let Ok(reply) = result {
-                announce(&queue.hub, reply);
-            }
-            queue.settled(evictions.victims);
-        }),
-    );
-}
-
 pub(super) async fn sleep_until(due: Option<clock::Instant>) {
     match due {
         Some(due) => tokio::time::sleep_until(due).await,
@@ -563,143 +283,6 @@ pub(super) fn own_entry(format: Format, state: &ShardState) -> entry::Builder {
 
 fn header(state: &ShardState) -> Header {
     Header { time_ms: state.clock().now_ms(), seed: random::next_u64() }
-}
-
-impl ProposalQueue {
-    /// Queues a batch. Returns it if the queue is full or closed, or its commands need a format that this node does
-    /// not write yet.
-    fn add(&self, batch: Batch) -> Result<(), Batch> {
-        let mut waiting = self.waiting.lock();
-        if waiting.bytes > QUEUE_BYTES_MAX || waiting.closed || self.is_too_early(&batch) {
-            return Err(batch);
-        }
-        waiting.since.get_or_insert_with(clock::Instant::now);
-        let traced = SampledWrite::at(batch.session, batch.first_sequence);
-        waiting.traced.extend(traced.map(|write| (write, write.open_phase("queue"))));
-        waiting.bytes += batch.commands.len();
-        waiting.commands += awaited_commands(&batch);
-        waiting.scripts += usize::from(is_script_read(&batch));
-        waiting.batches.push_back(batch);
-        Ok(())
-    }
-
-    /// Whether a batch needs a format that this node does not write yet, because its proxy learned of the upgrade
-    /// slightly earlier.
-    fn is_too_early(&self, batch: &Batch) -> bool {
-        let written = self.format.get();
-        !written.includes(Format::NEWEST) && !written.includes(wire::format(&batch.commands))
-    }
-
-    /// Takes the batches for the next entry, if it is time to propose one.
-    fn drain(&self) -> Option<Vec<Batch>> {
-        let in_flight = self.in_flight.load(Ordering::Acquire);
-        if in_flight >= ENTRIES_IN_FLIGHT_MAX {
-            return None;
-        }
-        let mut waiting = self.waiting.lock();
-        if waiting.is_held() {
-            return None;
-        }
-        let now = clock::Instant::now();
-        let commands = waiting.commands;
-        let is_time = match in_flight {
-            _ if waiting.held_back => true,
-            0 => waiting.orders_due().map_or_else(|| !waiting.linger.waits(commands, now), |due| due <= now),
-            _ => waiting.is_worth_an_entry() || waiting.is_its_turn(now),
-        };
-        if waiting.batches.is_empty() || !is_time {
-            return None;
-        }
-        waiting.linger.end(commands, now);
-        waiting.held_back = false;
-        waiting.left_at = Some(now);
-        if let Some(since) = waiting.since.take() {
-            self.times.queue.record(now.saturating_duration_since(since));
-        }
-        if waiting.bytes <= ENTRY_TARGET_BYTES && waiting.scripts == 0 {
-            waiting.bytes = 0;
-            waiting.commands = 0;
-            return Some(mem::take(&mut waiting.batches).into());
-        }
-        let mut taken = Vec::new();
-        let mut lanes = ScriptLanes::default();
-        let mut bytes = 0;
-        while let Some(batch) = waiting.batches.pop_front() {
-            bytes += batch.commands.len();
-            waiting.bytes -= batch.commands.len();
-            waiting.commands -= awaited_commands(&batch);
-            if is_script_read(&batch) {
-                waiting.scripts -= 1;
-                lanes.add(&batch);
-            }
-            taken.push(batch);
-            let Some(next) = waiting.batches.front() else { break };
-            let held_back = lanes.hold_back(next);
-            let next = next.commands.len();
-            waiting.held_back = held_back;
-            if held_back || bytes + next > ENTRY_TARGET_BYTES {
-                break;
-            }
-        }
-        // Restart the queue time for the remaining batches.
-        waiting.since = (!waiting.batches.is_empty()).then(clock::Instant::now);
-        Some(taken)
-    }
-
-    /// Closes the `queue` spans of the sampled writes among these batches, and returns those writes.
-    fn take_traced(&self, batches: &[Batch]) -> Vec<SampledWrite> {
-        if !spans::are_enabled() {
-            return Vec::new();
-        }
-        let writes = batches.iter().filter_map(|batch| SampledWrite::at(batch.session, batch.first_sequence));
-        let writes: Vec<SampledWrite> = writes.collect();
-        self.waiting.lock().traced.retain(|(write, _)| !writes.contains(write));
-        writes
-    }
-
-    /// Takes the sender of a hold whose barrier entry has not been proposed yet.
-    fn begin_hold(&self) -> Option<oneshot::Sender<bool>> {
-        self.waiting.lock().hold.as_mut()?.begun.take()
-    }
-
-    /// When the queued batches are proposed even if no more arrive.
-    fn gathered_at(&self) -> Option<clock::Instant> {
-        let waiting = self.waiting.lock();
-        if let Some(hold) = waiting.hold.as_ref().filter(|_| waiting.is_held()) {
-            return Some(hold.until);
-        }
-        match self.in_flight.load(Ordering::Acquire) {
-            _ if waiting.batches.is_empty() => None,
-            0 => waiting.orders_due().or(waiting.linger.until()),
-            in_flight => waiting.paced_until().filter(|_| in_flight < ENTRIES_IN_FLIGHT_MAX),
-        }
-    }
-
-    /// Records that the eviction of `victims` was applied or has failed, and wakes the queue's task to check for more.
-    fn settled(&self, victims: Vec<Victim>) {
-        if !victims.is_empty() {
-            self.evictor.lock().settled(victims);
-            self.wakeup.notify_one();
-        }
-    }
-
-    /// Records that an entry was applied or has failed. `is_limited` means that there may now be more to evict.
-    fn completed(&self, commands: usize, took: Duration, is_applied: bool, is_limited: bool) {
-        let now = clock::Instant::now();
-        let mut waiting = self.waiting.lock();
-        if is_applied {
-            waiting.pacer.took(took, now);
-        }
-        let expected = commands + waiting.commands;
-        waiting.linger.begin(expected, took, now);
-        // Under the lock, so that a concurrent `push` either is seen here or sees the lower in-flight count.
-        self.in_flight.fetch_sub(1, Ordering::AcqRel);
-        let is_waited_for = waiting.is_waited_for();
-        drop(waiting);
-        if is_waited_for || is_limited {
-            self.wakeup.notify_one();
-        }
-    }
 }
 
 fn propose(queue: &Arc<ProposalQueue>, state: &Arc<ShardState>, group: &Group, batches: Vec<Batch>) {
@@ -755,9 +338,10 @@ fn propose_with(
             slot_version: batch.slot_version,
             lane: batch.lane,
         };
-        match state.backlogs().is_some_and(|backlogs| backlogs.records(batch.database)) {
-            true => builder.recorded_section(head, &batch.commands),
-            false => builder.section(head, &batch.commands),
+        if state.backlogs().is_some_and(|backlogs| backlogs.records(batch.database)) {
+            builder.recorded_section(head, &batch.commands)
+        } else {
+            builder.section(head, &batch.commands)
         }
     }
     queue.in_flight.fetch_add(1, Ordering::AcqRel);
@@ -790,52 +374,6 @@ fn propose_with(
             }
         }),
     );
-}
-
-/// Publishes the notifications of an applied entry, and returns its result.
-fn announce(hub: &Hub, reply: ProposalReply) -> AppliedEntry {
-    let applied = reply.downcast::<AppliedEntry>().expect("a shard's state machine replies with what it did");
-    notifications::publish(hub, &applied.effects);
-    *applied
-}
-
-/// Completes each batch's ticket with the outcome of its section, skipping the leader's `own_sections` at the start.
-/// Returns how long the entry took to apply, if it was applied.
-fn answer(
-    hub: &Hub,
-    tickets: Vec<BatchTicket>,
-    own_sections: usize,
-    result: Result<ProposalReply, ProposeError>,
-) -> Option<Duration> {
-    let outcome = match result {
-        Ok(reply) => {
-            let applied = announce(hub, reply);
-            let mut read = applied.read.into_iter().peekable();
-            let sections = applied.sections.into_iter().enumerate().skip(own_sections);
-            for (ticket, (position, section)) in tickets.into_iter().zip(sections) {
-                let read = read.next_if(|(section, _)| *section == position);
-                let outcome = read.map_or_else(|| outcome_of(section), |(_, outcome)| outcome);
-                ticket.sink.complete(ticket.number, outcome);
-            }
-            return Some(applied.took);
-        }
-        Err(ProposeError::NotLeader { leader }) => BatchOutcome::NotLeader(leader),
-        Err(ProposeError::Unknown) => BatchOutcome::Unknown,
-    };
-    for ticket in tickets {
-        ticket.sink.complete(ticket.number, outcome.clone());
-    }
-    None
-}
-
-fn outcome_of(section: SectionResult) -> BatchOutcome {
-    match section {
-        SectionResult::Done(replies) => BatchOutcome::Done(replies),
-        SectionResult::Gap { .. } => BatchOutcome::Gap,
-        SectionResult::SessionExpired => BatchOutcome::SessionExpired,
-        SectionResult::Overtaken => BatchOutcome::Overtaken,
-        SectionResult::Moved(place) => BatchOutcome::Moved(place),
-    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use meridian_engine::{
     entry::{Builder, Header, SectionHead},
 };
 use meridian_rt::random;
-use meridian_topology::{ClusterMap, Database, DatabaseId, Feature, ShardId, SlotMove};
+use meridian_topology::{ClusterMap, Database, DatabaseId, Format, ShardId, SlotMove};
 
 use super::{Shard, ShardState};
 
@@ -23,19 +23,15 @@ fn moved_databases(map: &ClusterMap) -> impl Iterator<Item = (DatabaseId, &Datab
 fn interruption(database: &Database, shard: ShardId) -> Option<SlotMoveOrder<'static>> {
     let moving = database.moving.as_ref()?;
     let SlotMove { version, from, to, runs, .. } = moving.clone();
-    match shard == from {
-        true => Some(SlotMoveOrder::Suspend { version, to, runs }),
-        false => (shard == to).then(|| SlotMoveOrder::Refuse {
-            version,
-            from,
-            runs,
-            joins: database.joins(moving),
-        }),
+    if shard == from {
+        Some(SlotMoveOrder::Suspend { version, to, runs })
+    } else {
+        (shard == to).then(|| SlotMoveOrder::Refuse { version, from, runs, joins: database.joins(moving) })
     }
 }
 
 /// The entry begins a new timeline of the archive, breaks all watches, and aligns the shard's slots with the map.
-pub(crate) fn recovery_entry(map: &ClusterMap, shard: ShardId) -> Option<Bytes> {
+pub(crate) fn recovery_entry(map: &ClusterMap, shard: ShardId) -> Bytes {
     let mut orders = Vec::new();
     if map.backups.archive_generation != 0 {
         orders.push((
@@ -44,24 +40,25 @@ pub(crate) fn recovery_entry(map: &ClusterMap, shard: ShardId) -> Option<Bytes> 
             ArchiveOrder::Recover { epoch: map.epoch.0 }.encode(),
         ));
     }
-    if map.format.has(Feature::Durability) {
-        orders.push((DatabaseId::DEFAULT, EngineCommand::Durability, DurabilityOrder::Recover.encode()));
-    }
-    for (id, database) in moved_databases(map).filter(|_| map.format.has(Feature::StaleSurvivors)) {
+    orders.push((DatabaseId::DEFAULT, EngineCommand::Durability, DurabilityOrder::Recover.encode()));
+    for (id, database) in moved_databases(map) {
         let own = [SlotMoveOrder::Assign(SlotAssignment::of(database, shard))]
             .into_iter()
             .chain(interruption(database, shard));
         orders.extend(own.map(|order| (id, EngineCommand::MoveSlots, order.encode())));
     }
     // A time of 0 leaves the shard's time as it is.
-    let mut builder = Builder::with_format(map.format, Header { time_ms: 0, seed: random::next_u64() });
+    let mut builder = Builder::with_format(
+        map.format.raised_to(Format::PREVIOUS),
+        Header { time_ms: 0, seed: random::next_u64() },
+    );
     for &(database, command, ref order) in &orders {
         builder.section(
             SectionHead { database, count: 1, ..SectionHead::default() },
             &wire::record(command, &[order]),
         );
     }
-    (!orders.is_empty()).then(|| builder.finish())
+    builder.finish()
 }
 
 impl Shard {
@@ -75,7 +72,7 @@ impl Shard {
 
     /// Whether keys in the slots of other shards wait to be saved and removed.
     pub(crate) fn has_strays(&self) -> bool {
-        self.format.get().has(Feature::StaleSurvivors) && self.state.with_engine(Engine::has_strays)
+        self.state.with_engine(Engine::has_strays)
     }
 }
 

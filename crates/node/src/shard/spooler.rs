@@ -153,7 +153,7 @@ impl Buffer {
         let mut added = 0;
         (run.last, run.time_ms) = (self.progress.index, time_ms);
         run.lag_ms = engine.time_ms().saturating_sub(time_ms);
-        run.held_back = engine.held_back().filter(|_| run.lag_ms > 0).collect();
+        run.held_back = if run.lag_ms > 0 { engine.held_back().collect() } else { Default::default() };
         for batch in batches {
             // Such a database is recorded only for a feed.
             if run.unrecorded.contains(&batch.database()) {

@@ -23,7 +23,7 @@ use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_storage::Spool;
-use meridian_topology::{ClusterMap, DatabaseId, ShardId, Slot, SlotOwner};
+use meridian_topology::{ClusterMap, DatabaseId, Format, ShardId, Slot, SlotOwner};
 use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
 use tokio::sync::Notify;
 
@@ -495,9 +495,12 @@ impl ShardState {
     /// Runs `look` under the engine's read lock. It must be quick, since no entry is applied meanwhile.
     pub(super) fn with_engine<R>(&self, look: impl FnOnce(&Engine) -> R) -> R {
         // The next entry must wait for a running script anyway.
-        let beside_script = || match self.scripts.running().is_idle() {
-            true => None,
-            false => self.engine.read_ahead_of_writer(Duration::ZERO),
+        let beside_script = || {
+            if self.scripts.running().is_idle() {
+                None
+            } else {
+                self.engine.read_ahead_of_writer(Duration::ZERO)
+            }
         };
         look(&self.engine.read_soon().or_else(beside_script).unwrap_or_else(|| self.engine.read()).engine)
     }
@@ -599,6 +602,10 @@ impl StateMachine for ShardState {
         entry::owners(payload)
     }
 
+    fn format_of(&self, payload: &[u8]) -> Option<Format> {
+        entry::format_of(payload)
+    }
+
     fn sent_abroad(&self, database: DatabaseId, bytes: usize) {
         self.served.get().inspect(|served| served.add_region_bytes(database, bytes as u64));
     }
@@ -631,7 +638,9 @@ impl StateMachine for ShardState {
                 self.indexes.audit();
             }
             self.indexes.wake(applied.reindex);
-            if let Some(backlogs) = self.backlogs().filter(|_| !applied.changes.is_empty()) {
+            if let Some(backlogs) = self.backlogs()
+                && !applied.changes.is_empty()
+            {
                 backlogs.applied(engine, &applied.changes);
             }
             if engine.archive().is_on() || engine.archive().scope_index == index {

@@ -134,7 +134,10 @@ pub(super) async fn while_leading(shard: Weak<Shard>) {
             changed = any.changed() => changed.is_ok(),
             () = tokio::time::sleep(LEASE_POLL_INTERVAL), if tracked => true,
         };
-        let Some(shard) = shard.upgrade().filter(|_| on) else { return };
+        if !on {
+            return;
+        }
+        let Some(shard) = shard.upgrade() else { return };
         if !shard.state.trackers().any() {
             doubts = 0;
             continue;

@@ -77,7 +77,7 @@ impl SourceClient {
                 Ok(reply)
             }
             Err(status) => {
-                self.leader = self.leader.filter(|_| is_final(&status));
+                self.leader = if is_final(&status) { self.leader } else { None };
                 Err(status)
             }
         }

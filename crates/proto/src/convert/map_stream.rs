@@ -135,12 +135,12 @@ impl Iterator for MapPages {
         });
         let page = &rest[..fitting.count()];
         let has_more = page.len() < rest.len();
-        self.sent = self.sent.filter(|_| has_more).map(|sent| sent + page.len());
+        self.sent = if has_more { self.sent.map(|sent| sent + page.len()) } else { None };
         let digest = match self.known {
             KnownMap::Resumed(digest) => Some(digest),
             KnownMap::None | KnownMap::Previous(_) => None,
         };
-        Some(WatchMapResponse { map: None, delta: Some(self.delta(page)), has_more, digest })
+        Some(WatchMapResponse { delta: Some(self.delta(page)), has_more, digest })
     }
 }
 
@@ -167,11 +167,8 @@ impl MapAssembler {
         if !std::mem::replace(&mut self.has_begun, true) && message.digest.is_none() {
             self.map = Arc::default();
         }
-        self.map = Arc::new(match (message.map, message.delta) {
-            (Some(map), _) => map.try_into()?,
-            (None, Some(delta)) => delta.apply(&self.map)?,
-            (None, None) => return Err(InvalidField::at("WatchMapResponse.map")),
-        });
+        let delta = message.delta.ok_or(InvalidField::at("WatchMapResponse.delta"))?;
+        self.map = Arc::new(delta.apply(&self.map)?);
         Ok((!message.has_more).then(|| Arc::clone(&self.map)))
     }
 }

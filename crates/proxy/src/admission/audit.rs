@@ -86,7 +86,7 @@ pub(crate) fn before_refusal(
     words: &[&[u8]],
 ) -> Option<AuditRecord> {
     let scope = db.process.audit.scope()?;
-    let command = refusal.command.filter(|_| refusal.denial.is_some())?;
+    let (Some(command), Some(_)) = (refusal.command, refusal.denial) else { return None };
     let synced = command.spec().is_administration();
     if !synced && !covers(scope, command) {
         return None;
@@ -185,10 +185,7 @@ async fn submit(db: &DatabaseState, events: Vec<Event>, synced: bool, frees: boo
     let is_refused = events.iter().all(|event| !event.allowed);
     let later = if frees { events.clone() } else { Vec::new() };
     let written = async {
-        match synced {
-            true => db.process.audit.record(events).await,
-            false => db.process.audit.note_late(events).await,
-        }
+        if synced { db.process.audit.record(events).await } else { db.process.audit.note_late(events).await }
     };
     let reason = match tokio::time::timeout_at(db.process.router.deadline(), written).await {
         Ok(Ok(())) => return Ok(()),
@@ -277,10 +274,13 @@ pub(crate) fn of(db: &DatabaseState, client: &ConnectedClient) -> Event {
 fn names(db: &DatabaseState, command: Command, args: &[&[u8]]) -> Vec<String> {
     use ProxyCommand as C;
     let Command::Proxy(command) = command else { return Vec::new() };
-    let setting = |name: &&[u8]| match db.process.config.has(name) || settings::find(name).is_some() {
-        true => text(name),
-        // If the client swapped name and value, this word may be a secret.
-        false => "(unknown)".to_owned(),
+    let setting = |name: &&[u8]| {
+        if db.process.config.has(name) || settings::find(name).is_some() {
+            text(name)
+        } else {
+            // If the client swapped name and value, this word may be a secret.
+            "(unknown)".to_owned()
+        }
     };
     match command {
         C::AclSetuser | C::AclGetuser | C::AclDryrun | C::AclResttoken | C::AclGentoken => {

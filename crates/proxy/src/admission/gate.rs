@@ -186,7 +186,7 @@ pub(crate) fn intended_command(words: &[&[u8]]) -> Option<Command> {
         .get(1)
         .filter(|sub| is_short(name) && is_short(sub))
         .and_then(|sub| lookup(&[name, &b"|"[..], sub].concat()));
-    sub.or_else(|| lookup(name).filter(|_| !name.contains(&b'|')))
+    sub.or_else(|| if !name.contains(&b'|') { lookup(name) } else { None })
 }
 
 #[cfg(test)]

@@ -81,7 +81,10 @@ impl ClientPause {
             let ended = self.ended.notified();
             tokio::pin!(ended);
             ended.as_mut().enable();
-            let Some(window) = self.window().filter(|_| self.holds(command)) else { return };
+            if !self.holds(command) {
+                return;
+            }
+            let Some(window) = self.window() else { return };
             tokio::select! {
                 () = ended => {}
                 () = tokio::time::sleep_until(window.until) => {}

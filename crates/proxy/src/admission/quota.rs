@@ -182,8 +182,7 @@ impl QuotaLimiter {
     }
 
     /// Updates the daily quota. The reported usage lacks the commands that this process has admitted since, so a
-    /// report can only lower the remaining quota. It is reset if the limit changes or a new day begins, which a meta
-    /// leader before format 6 shows only by a lower usage.
+    /// report can only lower the remaining quota. It is reset if the limit changes, a new day begins or the usage falls.
     fn set_day(&self, limit: u64, used: u64, day: u64) {
         let left = i64::try_from(limit.saturating_sub(used)).unwrap_or(i64::MAX);
         let is_other_limit = self.per_day.swap(limit, Ordering::Relaxed) != limit;

@@ -68,7 +68,8 @@ pub(crate) fn qualify(
     proof: LoginProof,
     password: &[u8],
 ) -> LoginProof {
-    match db.process.router.confirmed_epoch().filter(|_| client.has_socket()) {
+    let confirmed_epoch = if client.has_socket() { db.process.router.confirmed_epoch() } else { None };
+    match confirmed_epoch {
         Some(epoch) if db.users.has_reached(epoch.0) => proof,
         epoch => proof.provisional(password, epoch.map_or(u64::MAX, |epoch| epoch.0)),
     }

@@ -28,9 +28,10 @@ pub(crate) fn hold_back(
     called: &[u8],
 ) -> ThrottledLogin {
     let turn = db.process.login_throttle.note(client.address.ip(), user, password, is_right, Instant::now());
-    let admitted = match turn.is_refused {
-        true => Err(Rejection::FailedLogins.reply(format_args!("Try again later"))),
-        false => Ok(()),
+    let admitted = if turn.is_refused {
+        Err(Rejection::FailedLogins.reply(format_args!("Try again later")))
+    } else {
+        Ok(())
     };
     let is_recorded = (!is_right || turn.is_refused) && db.process.audit.scope().is_some();
     if turn.delay.is_zero() && !is_recorded {

@@ -177,7 +177,9 @@ impl Departure {
     /// Waits until the subscribed connections are quiet, for at most [`QUIET_TIMEOUT`].
     async fn quiet(&self) {
         let deadline = Instant::now() + QUIET_TIMEOUT;
-        while let Some(until) = self.busy_until().filter(|_| Instant::now() < deadline) {
+        while let Some(until) = self.busy_until()
+            && Instant::now() < deadline
+        {
             sleep_until(until.min(deadline)).await;
         }
     }

@@ -254,7 +254,9 @@ fn groups(members: &[AdvertisedNode], own: usize, shards: &[ShardView]) -> Vec<M
         }
     }
     let mut groups: Vec<MasterGroup> = groups.into_values().collect();
-    groups.iter_mut().for_each(|group| group.runs = joined(std::mem::take(&mut group.runs)));
+    for group in groups.iter_mut() {
+        group.runs = joined(std::mem::take(&mut group.runs));
+    }
     groups
 }
 

@@ -54,7 +54,10 @@ fn average(parts: [MeanTtl; 2]) -> u64 {
 
 /// Adds one shard's statistics for a database index to the totals.
 fn add(sums: &mut BTreeMap<u8, KeyspaceTotals>, keyspace: &KeyspaceStatistics) {
-    let Some(db_index) = u8::try_from(keyspace.db_index).ok().filter(|_| keyspace.keys > 0) else { return };
+    if keyspace.keys == 0 {
+        return;
+    }
+    let Some(db_index) = u8::try_from(keyspace.db_index).ok() else { return };
     let sum = sums.entry(db_index).or_insert(KeyspaceTotals { db_index, ..KeyspaceTotals::default() });
     sum.keys += keyspace.keys;
     sum.avg_ttl_ms = average([
@@ -82,13 +85,14 @@ fn replication(router: &Router, database: DatabaseId, shard: &ShardStatistics) -
         let silent_for = Duration::from_millis(follower.silent_ms?);
         // A process that answers as the master is not its own replica: the leader holds the other copy.
         let id = NodeId(follower.node);
-        let leader = router.leader(ShardId(shard.shard)).filter(|_| router.node() == Some(id));
+        let leader = if router.node() == Some(id) { router.leader(ShardId(shard.shard)) } else { None };
         let node = map.nodes.get(&leader.unwrap_or(id))?;
         (silent_for < REPLICA_TIMEOUT).then_some(ListedReplica {
             id: member_id(&map, node.id),
-            state: match follower.matched < shard.log_begins_behind {
-                true => ListedReplicaState::GetsSnapshot,
-                false => ListedReplicaState::Online,
+            state: if follower.matched < shard.log_begins_behind {
+                ListedReplicaState::GetsSnapshot
+            } else {
+                ListedReplicaState::Online
             },
             matched: position(follower.matched),
             silent_for,

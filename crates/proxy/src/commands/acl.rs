@@ -41,14 +41,18 @@ pub(super) fn categories(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Handle
         [] => {
             let names: Vec<&str> = Categories::all().names().collect();
             reply.array(names.len());
-            names.iter().for_each(|name| reply.bulk(name.as_bytes()));
+            for name in names.iter() {
+                reply.bulk(name.as_bytes());
+            }
         }
         [name] => {
             let unknown = || ReplyError::from_bytes([b"ERR Unknown category '", *name, b"'"].concat());
             let category = Categories::named(name).ok_or_else(unknown)?;
             let found: Vec<_> = rows().filter(|row| row.acl_categories().intersects(category)).collect();
             reply.array(found.len());
-            found.iter().for_each(|row| reply.bulk(row.name.to_ascii_lowercase().as_bytes()));
+            for row in found.iter() {
+                reply.bulk(row.name.to_ascii_lowercase().as_bytes());
+            }
         }
         _ => return Err(ReplyError::subcommand_syntax(b"CAT", "ACL")),
     }
@@ -84,7 +88,9 @@ pub(super) fn get_user(
     reply.bulk(b"flags");
     let flags = user.flags();
     reply.set(flags.len());
-    flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
+    for flag in flags.iter() {
+        reply.bulk(flag.as_bytes());
+    }
     reply.bulk(b"passwords");
     reply.array(user.passwords().len());
     user.passwords().iter().for_each(|hash| reply.bulk(hash.as_bytes()));
@@ -142,7 +148,7 @@ pub(super) fn draw_password(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Han
         [bits] => parse_i64(bits).ok_or(ReplyError::NOT_AN_INTEGER)?,
         _ => return Err(ReplyError::subcommand_syntax(b"GENPASS", "ACL")),
     };
-    let digits = usize::try_from(bits).ok().filter(|_| (1..=PASSWORD_BITS_MAX).contains(&bits));
+    let digits = if (1..=PASSWORD_BITS_MAX).contains(&bits) { usize::try_from(bits).ok() } else { None };
     let digits = digits.map(|bits| bits.div_ceil(4)).ok_or(ReplyError::new(
         "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
     ))?;

@@ -217,7 +217,9 @@ pub(super) fn replicas(
     let epoch = context.db.cluster.summary().epoch;
     let replicas: &[usize] = nodes.led_by(place).map_or(&[], |group| &group.replicas);
     reply.array(replicas.len());
-    replicas.iter().for_each(|replica| reply.bulk(nodes.line(*replica, epoch).as_bytes()));
+    for replica in replicas.iter() {
+        reply.bulk(nodes.line(*replica, epoch).as_bytes());
+    }
     Ok(())
 }
 

@@ -119,7 +119,8 @@ fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], secret: &[u8]) ->
         let proof = home.users.load().verify(user, password, client.address.ip())?;
         Ok((revocation::qualify(&home, &client, proof, password), home))
     };
-    let verified = home.filter(|_| !credentials.is_void()).ok_or(LoginError::Credentials).and_then(verify);
+    let home = if credentials.is_void() { None } else { home };
+    let verified = home.ok_or(LoginError::Credentials).and_then(verify);
     let throttled =
         throttle::hold_back(context.db, &client, user, password, verified.is_ok(), context.called);
     context.late = throttled.late;

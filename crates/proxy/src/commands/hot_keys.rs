@@ -48,9 +48,10 @@ pub(super) fn start(
         if is_active(&order(&db, HotKeysOrder::Unspecified, None).await) {
             return Err(ACTIVE);
         }
-        match is_active(&order(&db, HotKeysOrder::Start, Some(wanted)).await) {
-            true => Err(ACTIVE),
-            false => Ok(ok(protocol)),
+        if is_active(&order(&db, HotKeysOrder::Start, Some(wanted)).await) {
+            Err(ACTIVE)
+        } else {
+            Ok(ok(protocol))
         }
     }))
 }

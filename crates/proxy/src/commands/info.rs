@@ -88,14 +88,16 @@ pub(super) fn info(
     let protocol = context.session.protocol();
     HandlerOutcome::Async(Box::pin(async move {
         let contents = async {
-            match asks_shards {
-                true => db.cluster.contents(advertised.as_ref().map(ClusterNodes::own_shards)).await,
-                false => KeyspaceContents::default(),
+            if asks_shards {
+                db.cluster.contents(advertised.as_ref().map(ClusterNodes::own_shards)).await
+            } else {
+                KeyspaceContents::default()
             }
         };
-        let (contents, clients) = match asks_processes {
-            true => join(contents, GatheredStats::everywhere(&db)).await,
-            false => (contents.await, own_clients(&db)),
+        let (contents, clients) = if asks_processes {
+            join(contents, GatheredStats::everywhere(&db)).await
+        } else {
+            (contents.await, own_clients(&db))
         };
         let mut bytes = Vec::new();
         let text = render(&report(db, contents, clients, port, advertised), &wanted);
@@ -114,10 +116,7 @@ fn report(
     contents.replication.list_for(advertised.as_ref(), &db);
     db.stats.since_reset(&mut contents.counted);
     let summary = db.cluster.summary();
-    let process = match db.is_first() {
-        true => ProcessStats::read(),
-        false => ProcessStats::of_tenant(&contents),
-    };
+    let process = if db.is_first() { ProcessStats::read() } else { ProcessStats::of_tenant(&contents) };
     InfoReport { db, summary, process, contents, clients, now: Instant::now(), port, advertised }
 }
 

@@ -162,20 +162,19 @@ pub(super) fn histogram(
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerResult {
     let all = context.db.stats.histograms();
-    let wanted: Vec<(Command, &Histogram)> = match args.is_empty() {
-        true => all,
-        false => {
-            let named = |command: &Command| {
-                args.iter().any(|name| {
-                    let parent = command
-                        .spec()
-                        .parent()
-                        .is_some_and(|parent| parent.as_bytes().eq_ignore_ascii_case(name));
-                    parent || lookup(name) == Some(*command)
-                })
-            };
-            all.into_iter().filter(|(command, _)| named(command)).collect()
-        }
+    let wanted: Vec<(Command, &Histogram)> = if args.is_empty() {
+        all
+    } else {
+        let named = |command: &Command| {
+            args.iter().any(|name| {
+                let parent = command
+                    .spec()
+                    .parent()
+                    .is_some_and(|parent| parent.as_bytes().eq_ignore_ascii_case(name));
+                parent || lookup(name) == Some(*command)
+            })
+        };
+        all.into_iter().filter(|(command, _)| named(command)).collect()
     };
     reply.map(wanted.len());
     for (command, histogram) in wanted {

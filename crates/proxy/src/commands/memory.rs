@@ -59,12 +59,11 @@ pub(super) fn stats(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> Ha
         let KeyspaceContents { keyspaces, memory, scripts, .. } = db.cluster.contents(only).await;
         let sum = |of: fn(&KeyspaceTotals) -> u64| keyspaces.iter().map(of).sum::<u64>();
         let keys = sum(|keyspace| keyspace.keys);
-        let (resident, allocated) = match db.is_first() {
-            true => {
-                let resident = ProcessStats::read().resident;
-                (resident, in_use(resident, db.process.router.data_bytes()))
-            }
-            false => (memory.used, memory.used),
+        let (resident, allocated) = if db.is_first() {
+            let resident = ProcessStats::read().resident;
+            (resident, in_use(resident, db.process.router.data_bytes()))
+        } else {
+            (memory.used, memory.used)
         };
         let fragmented = Excess::new(resident, allocated);
         let nothing = Excess::new(resident, resident);

@@ -120,10 +120,8 @@ pub(super) fn unsubscribe(
     let own = own(context);
     let mut bytes = Vec::new();
     let mut reply = ReplyWriter::new(&mut bytes, protocol);
-    let names = match args.is_empty() {
-        true => own.names(space),
-        false => args.iter().map(Bytes::copy_from_slice).collect(),
-    };
+    let names =
+        if args.is_empty() { own.names(space) } else { args.iter().map(Bytes::copy_from_slice).collect() };
     for name in &names {
         own.remove(space, name);
         confirm(&mut reply, word(space, false), Some(name), own.shown_count(space));
@@ -203,7 +201,9 @@ pub(super) fn channels(
         }
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
         reply.array(found.len());
-        found.iter().for_each(|name| reply.bulk(name));
+        for name in found.iter() {
+            reply.bulk(name);
+        }
         bytes
     })))
 }
@@ -226,17 +226,15 @@ pub(super) fn subscriber_counts(
     let protocol = reply.protocol();
     let is_cluster = context.session.listener().is_cluster();
     HandlerOutcome::Async(Box::pin(async move {
-        let counts: Vec<u64> = match is_cluster {
-            true => names.iter().map(|name| pubsub.table.census(space, name)).collect(),
-            false => {
-                let ask =
-                    |name: &Bytes| pubsub.hub_client.census(pubsub.database, space, name.clone()).count();
-                let mut counts = Vec::new();
-                for some in names.chunks(CENSUS_CHANNELS) {
-                    counts.extend(join_all(some.iter().map(ask)).await);
-                }
-                counts
+        let counts: Vec<u64> = if is_cluster {
+            names.iter().map(|name| pubsub.table.census(space, name)).collect()
+        } else {
+            let ask = |name: &Bytes| pubsub.hub_client.census(pubsub.database, space, name.clone()).count();
+            let mut counts = Vec::new();
+            for some in names.chunks(CENSUS_CHANNELS) {
+                counts.extend(join_all(some.iter().map(ask)).await);
             }
+            counts
         };
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);

@@ -17,7 +17,7 @@ use meridian_router::{
 };
 use meridian_rt::{blocking, clock::Instant};
 use meridian_search::{Budget, IndexInfo, Merged, Operation, Request, Stage, Value};
-use meridian_topology::{Feature, ShardId};
+use meridian_topology::ShardId;
 
 use super::{HandlerContext, HandlerOutcome};
 use crate::{
@@ -99,12 +99,15 @@ impl Freshness for SearchCall {
     }
 
     fn bound(&self, shard: ShardId, slot_version: u64) -> Option<ReadBound> {
-        let seen = self.seen.as_ref().filter(|_| self.demand.allows_follower())?;
+        if !self.demand.allows_follower() {
+            return None;
+        }
+        let seen = self.seen.as_ref()?;
         let table = self.db.process.router.table();
         // The query may have been planned with an earlier table.
         let is_current = table.version_on(self.db.id, shard) == slot_version
             && seen.lock().accepts_routes(&self.db, &table);
-        self.demand.of(shard, slot_version, seen).filter(|_| is_current)
+        if is_current { self.demand.of(shard, slot_version, seen) } else { None }
     }
 
     fn note(&self, shard: ShardId, point: ReadPoint) {
@@ -215,7 +218,9 @@ impl SearchCall {
                 let values = parts.values.into_iter().flat_map(Value::into_list);
                 let tags: BTreeSet<_> = values.filter_map(|tag| tag.text()).collect();
                 reply.set(tags.len());
-                tags.iter().for_each(|tag| reply.bulk(tag));
+                for tag in tags.iter() {
+                    reply.bulk(tag);
+                }
             }
             command => self.client().change(command, args).await.map(|()| reply.ok())?,
         }
@@ -230,8 +235,7 @@ impl SearchCall {
     ) -> Result<(), ReplyError> {
         let begun = Instant::now();
         let request = Request::parse(operation, args)?;
-        let has_stages =
-            request.has_stages() && self.db.process.router.table().format().has(Feature::LiveSearch);
+        let has_stages = request.has_stages();
         let stage = if has_stages { Stage::Keys } else { Stage::Whole };
         let request = request.at(stage);
         let question = Question {

@@ -145,7 +145,9 @@ pub(super) fn sentinels(
     let sentinels = view(context, args)?.ok_or(NO_SUCH_MASTER)?.sentinels;
     let fields = [("last-hello-message", "0"), ("voted-leader", "?"), ("voted-leader-epoch", "0")];
     reply.array(sentinels.len());
-    sentinels.iter().for_each(|sentinel| describe(&sentinel.id, "sentinel", sentinel, &fields, reply));
+    for sentinel in sentinels.iter() {
+        describe(&sentinel.id, "sentinel", sentinel, &fields, reply);
+    }
     Ok(())
 }
 

@@ -274,13 +274,17 @@ pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) ->
     reply.map(3);
     reply.bulk(b"flags");
     reply.set(flags.len());
-    flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
+    for flag in flags.iter() {
+        reply.bulk(flag.as_bytes());
+    }
     reply.bulk(b"redirect");
     reply.integer(client.redirect());
     reply.bulk(b"prefixes");
     let prefixes = tracked.map(|tracked| tracked.prefixes()).unwrap_or_default();
     reply.array(prefixes.len());
-    prefixes.iter().for_each(|prefix| reply.bulk(prefix));
+    for prefix in prefixes.iter() {
+        reply.bulk(prefix);
+    }
     Ok(())
 }
 

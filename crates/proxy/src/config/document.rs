@@ -82,9 +82,8 @@ pub fn page() -> String {
     page.extend(cluster_rows.into_values());
     page += WITHOUT_EFFECT;
     for group in NO_EFFECT {
-        let names = group.settings.iter().map(|setting| match setting.is_fixed() {
-            true => format!("*`{}`*", setting.name),
-            false => format!("`{}`", setting.name),
+        let names = group.settings.iter().map(|setting| {
+            if setting.is_fixed() { format!("*`{}`*", setting.name) } else { format!("`{}`", setting.name) }
         });
         let _ = write!(page, "\n{}\n\n{}\n", group.why, names.collect::<Vec<_>>().join(", "));
     }

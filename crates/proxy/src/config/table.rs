@@ -417,7 +417,7 @@ fn says_yes(value: &[u8]) -> Result<bool, String> {
 
 pub(super) fn within(number: i64, least: i64, most: i64) -> Result<u64, String> {
     let fits = (least..=most).contains(&number);
-    let number = u64::try_from(number).ok().filter(|_| fits);
+    let number = if fits { u64::try_from(number).ok() } else { None };
     number.ok_or_else(|| format!("argument must be between {least} and {most} inclusive"))
 }
 

@@ -7,12 +7,12 @@ use meridian_command::{
     wire::{Records, Replies, without_key},
 };
 use meridian_resp::elements;
-use meridian_router::merge::{ShareReply, merge, without_mark};
+use meridian_router::merge::{ShareReply, without_mark};
 use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
 use super::{
-    batch::{ExecReply, MergedReply, PartResult, PendingReply, ReplySource, name_as_sent},
+    batch::{ExecReply, PartResult, PendingReply, ReplySource, name_as_sent},
     script_report,
 };
 use crate::{
@@ -138,7 +138,7 @@ pub(super) fn write(
                     audit::outcome(db, client, *command, reply);
                 }
             }
-            ReplySource::Merged(merged) => merge_next(merged, readers, out),
+            ReplySource::Merged(merged) => merged.shares.merge(|part| readers[part].answer(), out),
         }
         if let Some(command) = slot.command {
             let failed = stats.reply(Some(command), &out[start..]);
@@ -203,7 +203,7 @@ pub(super) fn note_slow<'a>(
                 continue;
             }
             ReplySource::Part(part) => std::slice::from_ref(part),
-            ReplySource::Merged(merged) => &merged.parts[..],
+            ReplySource::Merged(merged) => &merged.shares.parts[..],
         };
         // For a command split across shards, log the arguments that the first shard received.
         let mut first = None;
@@ -235,12 +235,6 @@ fn note(
     let from = usize::from(matches!(command.spec().route, Route::Cursor | Route::Script));
     words.extend(args.from(from).iter());
     db.diagnostics.note_slow(settings, client, command, took, words.into_iter());
-}
-
-fn merge_next(merged: &MergedReply, readers: &mut [PartReader<'_>], out: &mut Vec<u8>) {
-    let answers: SmallVec<ShareReply<'_>, 8> =
-        merged.parts.iter().map(|part| readers[*part].answer()).collect();
-    merge(merged.how, merged.writes, merged.protocol, &answers, &merged.by_key, out);
 }
 
 /// Reads the replies of a part one by one.

@@ -14,8 +14,8 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
-use meridian_command::{Command, Merge, Protocol, ReplyError, acl::ScriptReport};
-use meridian_router::{RoutingTable, WaitFor, plan::ByKey};
+use meridian_command::{Command, ReplyError, acl::ScriptReport};
+use meridian_router::{RoutingTable, WaitFor, shares::Shares};
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -73,14 +73,7 @@ pub(super) struct ExecReply {
 /// A command that several shards answer.
 #[derive(Debug)]
 pub(super) struct MergedReply {
-    pub(super) how: Merge,
-    /// The command may have changed data on each shard that executed it.
-    pub(super) writes: bool,
-    pub(super) protocol: Protocol,
-    /// The indexes of the parts, one for each shard's share of the command.
-    pub(super) parts: SmallVec<usize, 4>,
-    /// For every key of the call, the index of its share.
-    pub(super) by_key: ByKey,
+    pub(super) shares: Shares,
     /// The record of the whole command, if its batch may yet span shards.
     pub(super) whole: Vec<u8>,
 }
@@ -104,7 +97,7 @@ impl PendingReply {
             ReplySource::Here(_) => SmallVec::new(),
             ReplySource::Part(part) | ReplySource::Later(part) => SmallVec::from([*part]),
             ReplySource::Exec(exec) => exec.part.into_iter().chain(exec.messages).collect(),
-            ReplySource::Merged(merged) => merged.parts.clone(),
+            ReplySource::Merged(merged) => merged.shares.parts.clone(),
         }
     }
 
@@ -566,7 +559,9 @@ impl ReadBatch {
                 _ = output.drained(), if taken.is_some() => {}
                 () = tokio::time::sleep_until(then) => {}
             }
-            taken.into_iter().for_each(|taken| output.note_waited(taken));
+            for taken in taken.into_iter() {
+                output.note_waited(taken);
+            }
         }
     }
 

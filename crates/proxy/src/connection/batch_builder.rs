@@ -1,50 +1,48 @@
-//! Groups the commands of one socket read by shard, and sends them as a batch.
+//! Groups the commands of one socket read by shard, as the next batch.
 //!
 //! The commands for one shard form a part. Each link has at most one open part for reads and one that goes through the
 //! Raft log. A read that follows a write of the same connection to the same shard goes through the log with it. That
 //! way it sees this write and no later one, without waiting for it here. If the commands must keep their order over several
 //! shards, the parts are joined, and the router plans them.
 
+mod exec;
+mod follower_reads;
+mod later;
+mod send;
+
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use meridian_command::{
-    Command, EngineCommand, Group, Protocol, ProxyCommand, ReplyError, ReplyWriter, Route,
-    wire::{self, Replies},
+    Command, EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
+    wire::{self},
 };
 use meridian_router::{
-    BatchPart, DEADLINE_PASSED, Link, PartWaiter, RoutingTable,
+    Link, RoutingTable,
     limits::PART_BYTES,
-    plan::{ByKey, Plan, ShardShare, SplitCommand},
-    pubsub::Message,
+    plan::Plan,
+    shares::{Shares, WholeCommand},
 };
-use meridian_rt::clock::Instant;
-use meridian_topology::{CrossShard, DatabaseId, Feature, ReadLevel};
-use parking_lot::Mutex;
-use smallvec::SmallVec;
+use meridian_topology::{CrossShard, DatabaseId, ReadLevel};
+
+pub(super) use follower_reads::FollowerReadPart;
+use later::LaterReply;
 
 use super::{
-    assembly::{assemble, latency_of, note_slow},
-    batch::{
-        BatchOwner, BatchSession, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartResults,
-        PartRoute, PendingReply, ReadBatch, ReplySource, capitals, link_cell, missing_scripts,
-    },
+    batch::{InFlight, MergedReply, PartRoute, PendingReply, ReplySource, capitals, link_cell},
     follower_read::FollowerReplies,
     order::Reach,
-    outbox::{self, Post},
     output::Output,
-    window::{self, QUERY_PLACE_BYTES},
+    window::{self},
 };
 use crate::{
     DatabaseState,
     admission::paused::declares_no_writes,
     auth::users::UserAccount,
-    follower_read::level::{ReadRequirement, SharedPositions, is_follower_readable},
+    follower_read::level::{ReadRequirement, is_follower_readable},
     idempotency::IdempotencyEnvelope,
-    session::Session,
     tracking::{is_script, keys_read},
-    transaction::{ALL_SLOTS, PreparedTransaction},
+    transaction::ALL_SLOTS,
 };
 
 /// The session state that applies to a command.
@@ -111,18 +109,6 @@ pub(super) struct BatchBuilder {
     later: Vec<LaterReply>,
 }
 
-/// The part of a later reply, and the future that gives it.
-type RunningReply = (usize, BoxFuture<'static, Vec<u8>>);
-
-/// A reply that is neither known at once nor that of a shard.
-enum LaterReply {
-    /// The lock only lets the builder be shared.
-    Running(Mutex<BoxFuture<'static, Vec<u8>>>),
-    Post(Post),
-}
-
-/// The most bytes that are allocated for a part before its commands are known.
-const EXPECTED_BYTES_MAX: usize = 4 << 10;
 /// The capacity with which a `Vec` would begin by itself.
 const VECTOR_START: usize = 4;
 
@@ -130,18 +116,6 @@ const VECTOR_START: usize = 4;
 struct BatchSize {
     commands: usize,
     part_bytes: usize,
-}
-
-/// The reads for one shard that a follower may answer.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct FollowerReadPart<'b> {
-    pub(super) link: usize,
-    pub(super) database: DatabaseId,
-    pub(super) demand: ReadRequirement,
-    pub(super) count: u32,
-    pub(super) commands: &'b [u8],
-    /// It has scripts or transactions.
-    pub(super) scripts: bool,
 }
 
 #[derive(Debug)]
@@ -282,7 +256,9 @@ impl BatchBuilder {
                     commands.extend_from_slice(next(std::mem::take(part)));
                 }
                 ReplySource::Merged(merged) => {
-                    merged.parts.iter().for_each(|part| _ = next(*part));
+                    for part in &merged.shares.parts {
+                        next(*part);
+                    }
                     commands.extend_from_slice(&merged.whole);
                     slot.source = ReplySource::Part(0);
                 }
@@ -297,30 +273,9 @@ impl BatchBuilder {
         first.demand.add(ReadLevel::Linearizable);
     }
 
-    /// Whether a follower may answer some of the collected commands.
-    pub(super) fn has_follower_reads(&self) -> bool {
-        self.parts.iter().any(|part| !part.of.logged && part.demand.allows_follower())
-    }
-
     /// Whether any part consists of reads that bypass the Raft log.
     pub(super) fn reads(&self) -> bool {
         self.parts.iter().any(|part| !part.of.logged)
-    }
-
-    /// The parts that a follower may answer, with their indexes. The client has no other command in flight to these
-    /// shards.
-    pub(super) fn follower_read_parts(&self) -> impl Iterator<Item = (usize, FollowerReadPart<'_>)> {
-        let may_be = |part: &OpenPart| {
-            !part.of.logged
-                && !part.placed
-                && part.demand.allows_follower()
-                && self.in_flight.is_idle(part.of.link)
-        };
-        let parts = self.parts.iter().enumerate().filter(move |(_, part)| may_be(part));
-        parts.map(|(at, part)| {
-            let OpenPart { of, database, count, ref commands, demand, scripts, .. } = *part;
-            (at, FollowerReadPart { link: of.link, database, demand, count, commands, scripts })
-        })
     }
 
     /// Runs `take` so that [`BatchBuilder::engine`] adds its command with an idempotency key (`once`), or only for the
@@ -359,37 +314,6 @@ impl BatchBuilder {
     /// Whether any collected command writes.
     pub(super) fn writes(&self) -> bool {
         self.parts.iter().any(|part| part.of.writes)
-    }
-
-    /// Adds a command whose reply a future gives. That runs on its own task once the batch is sent.
-    pub(super) fn later(&mut self, command: Command, reply: BoxFuture<'static, Vec<u8>>) {
-        let spec = command.spec();
-        let is_message = matches!(command, Command::Proxy(ProxyCommand::Publish | ProxyCommand::Spublish));
-        self.place_bytes += if is_message { window::place_bytes(spec) } else { QUERY_PLACE_BYTES };
-        let source = ReplySource::Later(self.later.len());
-        self.later.push(LaterReply::Running(Mutex::new(reply)));
-        self.slots.push(PendingReply { command: Some(command), source, silent: false, capitals: 0 });
-    }
-
-    /// Adds a PUBLISH whose message waits for the replies to the earlier commands.
-    pub(super) fn publish(&mut self, command: Command, message: Message, output: &Output) {
-        let source = ReplySource::Later(self.post(vec![message], output));
-        self.slots.push(PendingReply { command: Some(command), source, silent: false, capitals: 0 });
-    }
-
-    /// Adds the messages of the next command, and returns their position among the later replies.
-    fn post(&mut self, messages: Vec<Message>, output: &Output) -> usize {
-        let place = window::place_bytes(ProxyCommand::Publish.spec());
-        self.place_bytes +=
-            messages.iter().map(|one| place + one.channel.len() + one.payload.len()).sum::<usize>();
-        let part = self.later.len();
-        self.later.push(LaterReply::Post(Post {
-            slot: self.slots.len(),
-            part,
-            messages,
-            timeouts: output.timeouts(),
-        }));
-        part
     }
 
     /// Adds a reply that is produced locally.
@@ -504,81 +428,25 @@ impl BatchBuilder {
         call: &[&[u8]],
         name: usize,
     ) -> ReplySource {
-        let spec = head.command.spec();
         let whole =
             if context.crosses { wire::record_as(head, context.manner, &call[name..]) } else { Vec::new() };
         // A barrier keeps its order by itself.
         let context = CommandContext { crosses: context.crosses && !self.is_barrier, ..context };
-        let (parts, by_key) = if let Plan::Split(split) = plan {
-            let SplitCommand { shares, by_key } = *split;
-            if let Some(once) = &mut self.once
-                && self.table.format().has(Feature::SplitIdempotency)
-            {
-                once.whole = Some(wire::fingerprint(head, &call[name..]));
+        let table = Arc::clone(self.part.as_ref().unwrap_or(&self.table));
+        let command = WholeCommand { head, call, name, has_idempotency_key: self.once.is_some() };
+        let shares = Shares::split(plan, command, table.owners(context.database), |share| {
+            if let Some(once) = &mut self.once {
+                once.whole = share.whole;
             }
-            let add = |share: &ShardShare| {
-                self.add(share.link, head, context, share.arguments.iter().map(|position| call[*position]))
-            };
-            (shares.iter().map(add).collect(), by_key)
-        } else {
-            let links: Vec<usize> =
-                self.part.as_ref().unwrap_or(&self.table).owners(context.database).collect();
-            let add = |link| self.add(link, head, context, call[name..].iter().copied());
-            (links.into_iter().map(add).collect(), ByKey::new())
-        };
-        ReplySource::Merged(Box::new(MergedReply {
-            how: spec.merge,
-            writes: spec.is_write(),
-            protocol: context.protocol,
-            parts,
-            by_key,
-            whole,
-        }))
+            self.add(share.link, head, context, share.args.iter().copied())
+        });
+        ReplySource::Merged(Box::new(MergedReply { shares, whole }))
     }
 
     /// Notes keys that the client may cache, and whether scripts may read more.
     pub(super) fn remember(&mut self, reads: Vec<Bytes>, scripts: bool) {
         self.reads.extend(reads);
         self.scripts |= scripts;
-    }
-
-    /// Adds a transaction whose commands are for shards, or publish these `messages`.
-    pub(super) fn exec(
-        &mut self,
-        prepared: &PreparedTransaction,
-        messages: Vec<Message>,
-        context: CommandContext,
-        output: &Output,
-    ) {
-        self.is_barrier = prepared.queued.iter().any(|queued| queued.command.spec().route.is_about_all());
-        if context.remembers {
-            let (reads, scripts) = prepared.reads(None);
-            self.remember(reads, scripts);
-        }
-        let command = EngineCommand::ExecuteAll;
-        let head = wire::Head { command, protocol: context.protocol, db_index: context.db_index };
-        let args = [prepared.conditions.as_slice(), prepared.records.as_slice()];
-        self.once.clone_from(&prepared.once);
-        self.only_reads = prepared.only_reads;
-        let is_readable = wire::commands(&prepared.records).all(is_follower_readable);
-        let reads = if is_readable { context.reads } else { ReadLevel::Linearizable };
-        let context = CommandContext { manner: prepared.manner(context.manner), reads, ..context };
-        let part = prepared.link.map(|link| self.add(link, head, context, args.into_iter()));
-        (self.once, self.only_reads) = (None, false);
-        self.calls_by_sha |= self.is_spread
-            && prepared.queued.iter().any(|queued| queued.command.spec().group == Group::Scripting);
-        if prepared.crosses {
-            self.reach = Reach::ALL;
-        }
-        let commands = prepared
-            .queued
-            .iter()
-            .map(|queued| (queued.command, capitals(queued.words().into_iter().take(queued.name))))
-            .collect();
-        let messages = (!messages.is_empty()).then(|| self.post(messages, output));
-        let source = ReplySource::Exec(Box::new(ExecReply { part, messages, commands }));
-        let command = Some(Command::Proxy(ProxyCommand::Exec));
-        self.slots.push(PendingReply { command, source, silent: false, capitals: 0 });
     }
 
     fn add<'a>(
@@ -605,7 +473,8 @@ impl BatchBuilder {
         let logged = writes || behind_writes && !joins;
         let fits =
             newest.is_some_and(|newest| newest.of.logged == logged && newest.database == context.database);
-        let part = match newest_at.filter(|_| fits) {
+        let fitting = if fits { newest_at } else { None };
+        let part = match fitting {
             Some(part) => part,
             None => self.open(PartRoute { link, logged, writes }, context.database, behind_writes && !logged),
         };
@@ -670,224 +539,10 @@ impl BatchBuilder {
         part
     }
 
-    /// Adds the batch's reach to that of the batches in flight, and forgets its other properties.
-    #[inline]
-    fn note_sent(&mut self, output: &Output) {
-        let earlier = if output.unfinished() == 0 { Reach::default() } else { self.sent };
-        self.sent = earlier.and(std::mem::take(&mut self.reach));
-        (self.place_bytes, self.calls_by_sha) = (0, false);
-        self.newest.fill(None);
-    }
-
-    #[inline]
-    fn note_in_flight(&self, session: &mut Session, route: PartRoute) {
-        self.in_flight.begin(route);
-        if route.logged {
-            session.note_write(self.table.link(route.link).shard());
-        }
-    }
-
-    /// Sends the collected commands and starts a new batch. Parts that can be answered locally are answered at once.
-    ///
-    /// Their deadlines and their latency count from `read_at`.
-    pub(super) fn send(
-        &mut self,
-        session: &mut Session,
-        output: &Arc<Output>,
-        db: &Arc<DatabaseState>,
-        read_at: Instant,
-    ) {
-        if self.slots.is_empty() {
-            return;
-        }
-        let window_bytes = self.window_bytes(output) - self.unchecked_reply_bytes + self.here.len();
-        self.note_sent(output);
-        let FollowerReplies { since, parts: answered } = std::mem::take(&mut self.answered);
-        let started = since.unwrap_or_else(Instant::now);
-        let mut slots = std::mem::take(&mut self.slots);
-        let here = std::mem::take(&mut self.here);
-        let mut parts = std::mem::take(&mut self.parts);
-        let bytes = parts.first().map_or(0, |part| part.commands.len());
-        self.expected = BatchSize { commands: slots.len(), part_bytes: bytes.min(EXPECTED_BYTES_MAX) };
-        // Tracking must begin before any key is read.
-        let flight = session.begin_flight(std::mem::take(&mut self.reads), std::mem::take(&mut self.scripts));
-        let seen = session.reads().seen();
-        let mut answered = answered.into_iter();
-        // Without buffer space, skip local reads: the link applies backpressure to large replies.
-        let has_room = !db.stats.pools.replies.is_crowded(output.leased_bytes()) && !output.is_behind();
-        let read = |part| has_room.then(|| self.read_here(part, seen)).flatten();
-        let results = parts.iter().map(|part| answered.next().flatten().or_else(|| read(part)));
-        let mut results: PartResults = results.collect();
-        if output.unfinished() == 0 && self.later.is_empty() && results.iter().all(Option::is_some) {
-            let client = session.client();
-            let took = latency_of(output.counts_from(read_at), started, slots.len());
-            output.write(flight, |out| assemble(&slots, &here, &mut results, db, client, took, out));
-            db.diagnostics.monitors.show_scripts();
-            note_slow(&slots, &|part| &parts[part].commands[..], db, client, took);
-            self.recycle(slots, parts);
-            return;
-        }
-        let pending: SmallVec<usize, 4> = (0..parts.len()).filter(|part| results[*part].is_none()).collect();
-        order_reads_before_writes(&mut parts, &pending);
-        pending.iter().for_each(|part| self.note_in_flight(session, parts[*part].of));
-        self.note_strays(session, db, &parts);
-        let mut parts: SmallVec<(OpenPartHead, Bytes), 1> = parts.into_iter().map(OpenPart::close).collect();
-        let of = parts.iter().map(|(head, text)| EncodedPart { route: head.of, commands: text.clone() });
-        let client = Arc::clone(session.client());
-        let spans = parts.iter().any(|(head, _)| head.spans);
-        let seen = session.reads().seen().map(|seen| BatchSession::new(seen, &self.table, spans));
-        let (posts, running) = self.take_later(&mut slots, &mut results);
-        let starts_outbox = !posts.is_empty() && output.begin_posts(posts.len());
-        let own_output = Arc::clone(output);
-        let own_db = Arc::clone(db);
-        let owner =
-            BatchOwner { output: own_output, db: own_db, client, read_at, flight, seen, posts, window_bytes };
-        let batch = ReadBatch::new(owner, Arc::clone(&self.in_flight), slots, here, of, results, &self.table);
-        output.push(Arc::clone(&batch));
-        output.note_answer();
-        if starts_outbox {
-            tokio::spawn(outbox::run(Arc::clone(output), Arc::clone(db)));
-        }
-        for (part, reply) in running {
-            tokio::spawn(answer_later(Arc::clone(&batch), part, reply));
-        }
-        if pending.is_empty() {
-            output.batch_done();
-            db.diagnostics.monitors.show_scripts();
-            return;
-        }
-        for index in pending {
-            let (head, commands) = &mut parts[index];
-            let waiter = PartWaiter { target: Arc::clone(&batch) as _, part: index };
-            // A read that has waited in a socket while the process was frozen does no harm.
-            let read_deadline = || output.counts_from(read_at) + db.process.router.timeout();
-            let deadline = if head.of.writes { batch.deadline() } else { read_deadline() };
-            if head.of.writes && deadline <= started {
-                waiter.target.part_done(index, Err(DEADLINE_PASSED));
-            } else {
-                self.submit(*head, std::mem::take(commands), deadline, (db, session.id()), waiter);
-            }
-        }
-    }
-
-    /// Gives each later reply a part behind those of the shards. Returns the posts, and the futures with their parts.
-    #[inline]
-    fn take_later(
-        &mut self,
-        slots: &mut [PendingReply],
-        results: &mut PartResults,
-    ) -> (Vec<Post>, Vec<RunningReply>) {
-        let mut posts = Vec::new();
-        let mut running = Vec::new();
-        if self.later.is_empty() {
-            return (posts, running);
-        }
-        let first = results.len();
-        for slot in slots {
-            match &mut slot.source {
-                ReplySource::Later(part) => *part += first,
-                ReplySource::Exec(exec) => exec.messages.iter_mut().for_each(|part| *part += first),
-                ReplySource::Here(_) | ReplySource::Part(_) | ReplySource::Merged(_) => {}
-            }
-        }
-        for later in std::mem::take(&mut self.later) {
-            match later {
-                LaterReply::Post(post) => posts.push(Post { part: results.len(), ..post }),
-                LaterReply::Running(reply) => running.push((results.len(), reply.into_inner())),
-            }
-            results.push(None);
-        }
-        (posts, running)
-    }
-
-    /// Keeps the buffers of a small batch for the next one. An idle connection holds on to them.
-    #[inline]
-    fn recycle(&mut self, mut slots: Vec<PendingReply>, mut parts: Vec<OpenPart>) {
-        if slots.capacity() <= VECTOR_START && parts.capacity() <= VECTOR_START {
-            slots.clear();
-            parts.clear();
-            (self.slots, self.parts) = (slots, parts);
-        }
-    }
-
-    /// Notes for `WAIT` that the writes of a batch may reach any shard, because a script may stray.
-    #[inline]
-    fn note_strays(&self, session: &mut Session, db: &DatabaseState, parts: &[OpenPart]) {
-        if self.cross_shard.has_transactions() && parts.iter().any(|part| part.of.writes) {
-            self.table.owners(db.id).for_each(|link| session.note_write(self.table.link(link).shard()));
-        }
-    }
-
-    /// Passes a part to its link.
-    #[inline]
-    fn submit(
-        &self,
-        head: OpenPartHead,
-        commands: Bytes,
-        deadline: Instant,
-        (db, client): (&DatabaseState, u64),
-        waiter: PartWaiter,
-    ) {
-        let OpenPartHead { of: PartRoute { link, logged, .. }, database, count, placed, .. } = head;
-        let link = self.table.link(link);
-        let slot_version = self.table.version_on(database, link.shard());
-        let part =
-            BatchPart { database, logged, placed, count, commands, slot_version, deadline, client, waiter };
-        if head.spans {
-            db.process.router.submit_in_order(part, Arc::clone(&self.table))
-        } else {
-            link.submit(part)
-        }
-    }
-
-    /// Answers a part of reads directly from this process, without queueing, if that is possible.
-    fn read_here(&self, part: &OpenPart, seen: Option<&SharedPositions>) -> Option<PartResult> {
-        if part.of.logged || part.placed || part.spans || !self.in_flight.is_idle(part.of.link) {
-            return None;
-        }
-        let mut replies = Vec::with_capacity(reply_capacity(part));
-        let link = self.table.link(part.of.link);
-        let version = self.table.version_on(part.database, link.shard());
-        let read = link.read_here(part.database, version, &part.commands, &mut replies);
-        // If the shard may lack a script, use the link instead, so that the script can be fetched from another shard.
-        let misses = read && part.by_sha && missing_scripts::may_be_missing(&replies);
-        if let Some(mut seen) = seen.filter(|_| read).map(|seen| seen.lock()) {
-            let followed = seen.followed();
-            seen.note_routes(self.table.slot_version(part.database));
-            seen.advance_to_leader(link.shard(), link.index(), followed);
-        }
-        (read && !misses).then(|| Ok(Bytes::from(replies)))
-    }
-
     /// Returns a link that this batch needs and that is full.
     pub(super) fn full_link(&self) -> Option<Arc<Link>> {
         self.parts.iter().map(|part| self.table.link(part.of.link)).find(|link| link.is_full()).cloned()
     }
-}
-
-/// A guess at the size of the replies to reads: enough for short values.
-fn reply_capacity(part: &OpenPart) -> usize {
-    const SHORT_REPLY_BYTES: usize = 96;
-    part.count as usize * SHORT_REPLY_BYTES + 64
-}
-
-/// Ensures that reads that precede a write to the same shard never see that write, even if they are retried.
-fn order_reads_before_writes(parts: &mut [OpenPart], pending: &[usize]) {
-    for part in pending {
-        let link = parts[*part].of.link;
-        if parts[part + 1..].iter().any(|later| later.of.link == link && later.of.logged) {
-            // The reads go through the Raft log too. For scripts and transactions only their position is logged.
-            let part = &mut parts[*part];
-            part.placed |= part.scripts;
-            part.of.logged |= !part.scripts;
-        }
-    }
-}
-
-async fn answer_later(batch: Arc<ReadBatch>, part: usize, reply: BoxFuture<'static, Vec<u8>>) {
-    let mut framed = Vec::new();
-    Replies::put(&mut framed, &reply.await);
-    batch.later_done(part, Ok(framed.into()));
 }
 
 #[cfg(test)]

@@ -467,7 +467,7 @@ impl Connection {
         let mut awaited = std::pin::pin!(awaited);
         let client: Arc<ConnectedClient> = Arc::clone(self.session.client());
         let drain = self.db.process.drain.clone();
-        let mut leaders = self.leaders.clone().filter(|_| self.session.role.is_some());
+        let mut leaders = if self.session.role.is_some() { self.leaders.clone() } else { None };
         loop {
             let reads = self.reads_while_blocked(reader);
             tokio::select! {

@@ -75,7 +75,9 @@ impl Calls {
 
     /// Adds a whole command.
     pub fn add(&mut self, words: &[&[u8]]) {
-        words.iter().for_each(|word| self.word(word));
+        for word in words.iter() {
+            self.word(word);
+        }
         self.end();
     }
 

@@ -160,7 +160,9 @@ pub(super) fn begin(
             note_denied(session, db, &prepared);
             show(session, db, setting, &prepared.queued);
             // The shard releases the watches when it executes the transaction.
-            watches.iter_mut().for_each(|watches| watches.begun.clear());
+            for watches in watches.iter_mut() {
+                watches.begun.clear();
+            }
             if prepared.has_local() {
                 if prepared.crosses || prepared.manner(context.manner).is_trial {
                     note_writes(session, builder.table(), db);

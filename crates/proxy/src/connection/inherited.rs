@@ -34,7 +34,9 @@ impl InheritedReplies {
 
     /// Bills `bytes` that were written to the socket, at most [`InheritedReplies::bytes`].
     pub(super) fn written(&mut self, mut bytes: usize) {
-        while let Some((stats, lease)) = self.shares.front_mut().filter(|_| bytes > 0) {
+        while let Some((stats, lease)) = self.shares.front_mut()
+            && bytes > 0
+        {
             let own = bytes.min(lease.bytes());
             stats.totals.output_bytes.fetch_add(own as u64, Ordering::Relaxed);
             lease.set(lease.bytes() - own);

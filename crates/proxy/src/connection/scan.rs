@@ -69,12 +69,13 @@ impl Scan {
     async fn page(mut self) -> Vec<u8> {
         let (wanted, elements_per_key) = self.wanted();
         let started = Instant::now();
-        let mut page = match self.go_on() {
-            true => match self.ask().await {
+        let mut page = if self.go_on() {
+            match self.ask().await {
                 Ok(page) => page,
                 Err(reply) => return reply,
-            },
-            false => ScanPage { next: b"0".to_vec(), found: Vec::new(), length: 0, ended: true },
+            }
+        } else {
+            ScanPage { next: b"0".to_vec(), found: Vec::new(), length: 0, ended: true }
         };
         let until =
             started + PAGE_FILL_TIMEOUT + started.elapsed() * self.table.owners(self.database).len() as u32;

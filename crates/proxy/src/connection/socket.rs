@@ -406,11 +406,13 @@ impl Connection {
         let router = &self.db.process.router;
         let freezes = router.long_freezes();
         let was_frozen = std::mem::replace(&mut socket.freezes, freezes) != freezes;
-        let expired = Instant::now().checked_sub(router.timeout()).filter(|_| was_frozen);
+        let expired = if was_frozen { Instant::now().checked_sub(router.timeout()) } else { None };
         if (was_frozen || !was_reading)
             && let Some(is_open) = self.take_backlog(socket)
         {
-            expired.into_iter().for_each(|expired| self.arrivals.restart(expired));
+            for expired in expired.into_iter() {
+                self.arrivals.restart(expired);
+            }
             return Some(is_open);
         }
         self.output.set_timed_out(false);

@@ -13,7 +13,9 @@ impl SessionPositions {
     /// Records the replies to commands that were planned with `table` for the shard of `link`. They may have been redirected.
     pub(crate) fn note_replies(&mut self, db: &DatabaseState, table: &RoutingTable, link: &Link) {
         // A script may have strayed to any shard.
-        match current_version(db, table).filter(|_| !table.cross_shard(db.id).has_transactions()) {
+        let version =
+            if table.cross_shard(db.id).has_transactions() { None } else { current_version(db, table) };
+        match version {
             Some(version) => self.note_routes(version),
             None => self.note_all_replies(db, table),
         }

@@ -20,7 +20,7 @@ use meridian_topology::{ClusterId, DatabaseId, ShardId};
 
 /// Version of the token format, stored in the first byte.
 const VERSION: u8 = 1;
-/// Flags in the second byte. Versions before 0.7 take any flag for the first, which only sends more reads to leaders.
+/// Flags in the second byte.
 const HAS_MORE: u8 = 1;
 const IS_RELIABLE: u8 = 2;
 /// The slot version of a database whose slots have never moved.
@@ -286,7 +286,9 @@ mod tests {
 
     fn seen(shards: &[(u32, u64)]) -> SessionPositions {
         let mut positions = SessionPositions::default();
-        shards.iter().for_each(|(shard, index)| positions.advance(ShardId(*shard), *index));
+        for (shard, index) in shards.iter() {
+            positions.advance(ShardId(*shard), *index);
+        }
         positions
     }
 

@@ -23,7 +23,9 @@ impl AllSubscriptions {
             let all = ChannelSpace::ALL.into_iter().flat_map(|space| names.iter(space));
             let subscribers = all.flat_map(|(_, subscribers)| subscribers);
             let told: BTreeMap<_, _> = subscribers.filter(|(_, one)| !one.client.has_socket()).collect();
-            told.values().for_each(|subscriber| _ = subscriber.output.publish(LOST));
+            for subscriber in told.values() {
+                _ = subscriber.output.publish(LOST)
+            }
         }
     }
 }

@@ -240,6 +240,8 @@ impl ClientCaches for InvalidationFanout {
 
     fn lost(&self, shard: ShardId) {
         let all: Vec<Arc<Tracking>> = self.trackings.lock().values().cloned().collect();
-        all.iter().for_each(|tracking| tracking.lost(shard));
+        for tracking in all.iter() {
+            tracking.lost(shard);
+        }
     }
 }

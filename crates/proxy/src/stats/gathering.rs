@@ -128,7 +128,9 @@ impl Reports {
     /// The round that a caller waits for, and whether the caller must run it.
     fn join_round(&mut self, now: Instant) -> (Round, bool) {
         let paid_at = self.paid_at.map_or(now, |paid_at| paid_at.max(now)) + ROUND_INTERVAL;
-        if let Some(latest) = self.latest.as_ref().filter(|_| paid_at > now + ROUND_INTERVAL * ROUNDS_BURST) {
+        if let Some(latest) = self.latest.as_ref()
+            && paid_at > now + ROUND_INTERVAL * ROUNDS_BURST
+        {
             return (latest.clone(), false);
         }
         self.paid_at = Some(paid_at);

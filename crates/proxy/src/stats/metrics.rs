@@ -124,7 +124,9 @@ impl ProcessState {
             let first_unlabelled = map.databases.first_unlabelled();
             move |db| db.id < first_unlabelled
         }));
-        unlabelled.iter().for_each(|db| others.add(&db.own_metrics(String::new()), true));
+        for db in unlabelled.iter() {
+            others.add(&db.own_metrics(String::new()), true);
+        }
         (labelled.iter().map(|db| db.own_metrics(name(db))).collect(), others)
     }
 

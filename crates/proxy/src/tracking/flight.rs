@@ -25,7 +25,9 @@ impl Invalidation {
         match self {
             Invalidation::Keys(keys) => {
                 reply.array(keys.len());
-                keys.iter().for_each(|key| reply.bulk(key));
+                for key in keys.iter() {
+                    reply.bulk(key);
+                }
             }
             Invalidation::All => reply.null(),
         }
@@ -81,7 +83,8 @@ impl InFlightReads {
     }
 
     pub(super) fn invalidate_after(&mut self, invalid: Invalidation) {
-        let Some(lease) = self.deferred.as_mut().filter(|_| self.after.last() != Some(&invalid)) else {
+        let deferred = if self.after.last() != Some(&invalid) { self.deferred.as_mut() } else { None };
+        let Some(lease) = deferred else {
             return;
         };
         let mut bytes = size_of::<Invalidation>();

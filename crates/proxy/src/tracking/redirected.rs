@@ -91,7 +91,10 @@ impl Tracking {
     /// Delivers an invalidation from another process to its redirect target in this one. `keys` is `None` for all
     /// keys. Returns false if the target is gone or closing.
     pub(crate) fn deliver_redirected(&self, client: &Arc<ConnectedClient>, keys: Option<Vec<Bytes>>) -> bool {
-        let Some(output) = client.output().filter(|_| !client.is_leaving()) else { return false };
+        if client.is_leaving() {
+            return false;
+        }
+        let Some(output) = client.output() else { return false };
         let mut bytes = Vec::new();
         message(client, true, &keys.map_or(Invalidation::All, Invalidation::Keys), &mut bytes);
         if !bytes.is_empty() {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use meridian_command::{EngineCommand, Protocol, ReplyError, number::parse_i64, wire};
 use meridian_router::{BatchPart, Link, PartWaiter, Router, RoutingTable, ShardCall, WaitFor};
-use meridian_topology::{DatabaseId, Feature, slot_of};
+use meridian_topology::{DatabaseId, slot_of};
 use parking_lot::Mutex;
 
 use crate::{
@@ -175,15 +175,14 @@ async fn watch_at(
     };
     let ask = |command| {
         let mut call = ShardCall::new(database).planned_at(table.version_on(database, link.shard()));
-        keys.iter().for_each(|key| call.push(head(command, db_index), std::iter::once(key.as_slice())));
+        for key in keys.iter() {
+            call.push(head(command, db_index), std::iter::once(key.as_slice()));
+        }
         router.execute(link, call.logged(command == EngineCommand::WatchKeys))
     };
-    let mut unlogged = None;
-    if table.format().has(Feature::RecentChanges) {
-        let replies = ask(EngineCommand::WatchMoment).await?;
-        unlogged = Some(replies)
-            .filter(|replies| replies.iter().all(|reply| moment_in(reply).is_ok_and(|moment| moment > 0)));
-    }
+    let replies = ask(EngineCommand::WatchMoment).await?;
+    let unlogged = Some(replies)
+        .filter(|replies| replies.iter().all(|reply| moment_in(reply).is_ok_and(|moment| moment > 0)));
     let replies = match unlogged {
         Some(replies) => {
             // The shard remembers changes for seconds only, and the transaction may take longer.

@@ -115,7 +115,9 @@ impl Memory {
 /// Reports a change to all trackers.
 fn tell(trackers: &Trackers, touched: &TouchedKeys) {
     let all = trackers.lock().expect("nobody panics").clone();
-    all.iter().for_each(|tracker| tracker.touched(std::slice::from_ref(touched)));
+    for tracker in all.iter() {
+        tracker.touched(std::slice::from_ref(touched));
+    }
 }
 
 /// The keys that the batch's SET commands change.
@@ -145,7 +147,9 @@ async fn execute_all(
         }
         let mut replies = Vec::new();
         execute(&keys, &batch.commands, &mut replies);
-        changed(&batch).iter().for_each(|touched| tell(&trackers, touched));
+        for touched in changed(&batch).iter() {
+            tell(&trackers, touched);
+        }
         batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::Done(Bytes::from(replies)));
     }
 }
@@ -193,6 +197,7 @@ fn execute_records(keys: &mut Keys, commands: &[u8], replies: &mut Vec<u8>) {
                 keys.retain(|(db_index, _), _| *db_index != head.db_index);
                 reply.ok();
             }
+            EngineCommand::HoldSlots => reply.ok(),
             // Supports only databases 0 and 1.
             EngineCommand::Swapdb => {
                 let all = std::mem::take(keys).into_iter();
@@ -482,7 +487,9 @@ impl Running {
     /// Simulates the end of the leader's invalidation stream.
     pub(crate) fn end_tracking(&self) {
         let all = std::mem::take(&mut *self.trackers.lock().expect("nobody panics"));
-        all.iter().for_each(|tracker| tracker.ended());
+        for tracker in all.iter() {
+            tracker.ended();
+        }
     }
 
     /// The number of trackers subscribed to the first shard.

@@ -92,8 +92,8 @@ async fn a_command_for_all_shards_is_not_begun_while_one_of_them_cannot() {
 #[tokio::test]
 async fn a_command_for_all_shards_waits_for_a_leader() {
     let (running, mut client) = start().await;
-    // The proxy first sends a DBSIZE through each shard's log, to check that the shard accepts writes.
-    running.set_health(0, Health::LeaderlessAt(EngineCommand::Dbsize));
+    // The proxy first holds the slots through each shard's log, which also checks that the shard accepts writes.
+    running.set_health(0, Health::LeaderlessAt(EngineCommand::HoldSlots));
     client.send(b"FLUSHDB\r\nDBSIZE\r\n").await;
     until("a shard without a leader", async || running.health(0) == Health::Leaderless).await;
     running.set_health(0, Health::Well);

@@ -71,13 +71,11 @@ impl CommitAnnouncer {
 }
 
 /// Compresses and counts the proposals among entries for another region. Returns the bytes of all on the wire.
-fn prepare_for_abroad(entries: &mut [pb::Entry], compresses: bool, machine: &dyn StateMachine) -> usize {
+fn prepare_for_abroad(entries: &mut [pb::Entry], machine: &dyn StateMachine) -> usize {
     let is_proposal =
         |entry: &&mut pb::Entry| matches!(entry.kind(), pb::EntryKind::Normal | pb::EntryKind::Volatile);
     for entry in entries.iter_mut().filter(is_proposal) {
-        if let Some(data) =
-            compression::for_abroad(&entry.data, &machine.owners(&entry.data), compresses, machine)
-        {
+        if let Some(data) = compression::for_abroad(&entry.data, &machine.owners(&entry.data), machine) {
             (entry.data, entry.compressed) = (data, true);
         }
     }
@@ -203,12 +201,13 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
         }
         let sent_bytes = match self.distance {
             Distance::Near => bytes,
-            Distance::Abroad { compresses } => prepare_for_abroad(&mut entries, compresses, &*self.machine),
+            Distance::Abroad => prepare_for_abroad(&mut entries, &*self.machine),
         };
         let sent_at = Moment::now();
-        let committed = match heartbeat || serves_reads {
-            true => request.leader_commit,
-            false => self.commits.next(request.leader_commit, bytes, sent_at.instant),
+        let committed = if heartbeat || serves_reads {
+            request.leader_commit
+        } else {
+            self.commits.next(request.leader_commit, bytes, sent_at.instant)
         };
         self.lease.announced_commit.fetch_max(committed.map_or(0, |id| id.index()), Ordering::AcqRel);
         let wire = pb::AppendRequest {
@@ -242,7 +241,10 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
     /// ([`crate::deferred_replication`]).
     fn is_held_back(&mut self, cx: &mut Context<'_>) -> bool {
         let deferral = &self.timeouts.deferral;
-        let Some(last) = self.last_entries_at.filter(|_| deferral.is_on()) else { return false };
+        if !deferral.is_on() {
+            return false;
+        }
+        let Some(last) = self.last_entries_at else { return false };
         if self.attached.as_ref().is_some_and(|attached| attached.link.is_read(self.shard)) {
             return false;
         }

@@ -1,8 +1,8 @@
 //! Frames snapshot chunks in a byte stream: each is prefixed with its length.
 //!
-//! A value is always in one chunk, however large. The length has four bytes; if they are [`LONG_LENGTH_MARKER`], the
-//! next eight hold the real length. From format 7 on, [`OWNERS_MARKER`] may precede that: the databases of the chunk's bytes
-//! follow it, as `count u64`, and then `database u64 | end u64` for each run. `u64::MAX` stands for no database.
+//! A value is always in one chunk, however large. The length has four bytes; if they are [`LONG_LENGTH_MARKER`], the next
+//! eight hold the real length. [`OWNERS_MARKER`] may precede that: the databases of the chunk's bytes follow it, as `count
+//! u64`, and then `database u64 | end u64` for each run. `u64::MAX` stands for no database.
 
 use std::{collections::VecDeque, io};
 
@@ -236,7 +236,9 @@ mod tests {
                 for OwnedBytes { owner, end } in reader.take(block.len()).unwrap() {
                     let bytes = &block[std::mem::replace(&mut start, end)..end];
                     assert!(owner.is_none_or(|id| bytes.iter().all(|byte| u32::from(*byte) == id.0)));
-                    owned.extend(bytes.iter().filter(|_| owner.is_some()));
+                    if owner.is_some() {
+                        owned.extend(bytes.iter());
+                    }
                 }
             }
             assert_eq!(String::from_utf8(owned).unwrap(), "aaabbbbbbba");

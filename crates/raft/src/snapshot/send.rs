@@ -57,10 +57,10 @@ pub(crate) async fn send(
     let machine = Arc::clone(machine);
     let opened = offload(move || {
         let mut abroad = None;
-        if let Distance::Abroad { compresses } = distance {
+        if distance == Distance::Abroad {
             let mut owners = OwnerReader::new(file.reader());
             owners.skip(offset)?;
-            abroad = Some(Abroad { owners, compresses, machine });
+            abroad = Some(Abroad { owners, machine });
         }
         Ok(Blocks { file: file.reader_at(offset)?, abroad })
     });
@@ -84,7 +84,6 @@ struct Blocks {
 struct Abroad {
     /// Reads the same file a chunk ahead.
     owners: OwnerReader<SnapshotReader>,
-    compresses: bool,
     machine: Arc<dyn StateMachine>,
 }
 
@@ -98,10 +97,10 @@ struct Block {
 impl Blocks {
     fn next(&mut self) -> io::Result<Option<Block>> {
         let Some(data) = self.file.next().transpose()? else { return Ok(None) };
-        let Some(Abroad { owners, compresses, machine }) = &mut self.abroad else {
+        let Some(Abroad { owners, machine }) = &mut self.abroad else {
             return Ok(Some(Block { data, compressed: None }));
         };
-        let compressed = compression::for_abroad(&data, &owners.take(data.len())?, *compresses, &**machine);
+        let compressed = compression::for_abroad(&data, &owners.take(data.len())?, &**machine);
         Ok(Some(Block { data, compressed }))
     }
 }

@@ -343,8 +343,8 @@ fn holds_a_lease(group: &Group) -> bool {
         return false;
     }
     let status = group.status();
-    let Some(leader) = status.leader.filter(|_| status.role == Role::Leader && !status.lost_acked_data)
-    else {
+    let leader = if status.role == Role::Leader && !status.lost_acked_data { status.leader } else { None };
+    let Some(leader) = leader else {
         return false;
     };
     let lease = Timing::for_round_trip(group.round_trip()).election_max * 9 / 10;

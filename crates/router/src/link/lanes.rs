@@ -130,7 +130,10 @@ impl LinkState {
         let ticket = self.first_ticket + index as u64;
         item.resolved = true;
         item.parked = None;
-        let Some(lane) = self.lanes.by_client.get_mut(&item.client).filter(|_| item.is_in_lane()) else {
+        if !item.is_in_lane() {
+            return;
+        }
+        let Some(lane) = self.lanes.by_client.get_mut(&item.client) else {
             return;
         };
         lane.open.retain(|open| *open != ticket);
@@ -210,7 +213,9 @@ impl LinkState {
     /// has answered recently.
     pub(super) fn resume(&mut self, client: u64, rest: Option<BatchPart>, deadline: Option<Instant>) {
         let Some(lane) = self.lanes.by_client.get_mut(&client) else { return };
-        rest.into_iter().for_each(|rest| lane.held.push_front(rest));
+        for rest in rest.into_iter() {
+            lane.held.push_front(rest);
+        }
         (lane.mode, lane.deadline) = (LaneMode::Flowing, deadline);
         self.lanes.stirred.push(client);
     }
@@ -282,7 +287,9 @@ impl Link {
         answers: &mut CompletedParts,
     ) {
         let item = &mut state.items[index];
-        if let Some(lane) = state.lanes.by_client.get_mut(&item.client).filter(|_| item.is_in_lane()) {
+        if let Some(lane) = state.lanes.by_client.get_mut(&item.client)
+            && item.is_in_lane()
+        {
             if !lane.held.is_empty() {
                 lane.deadline = Some(self.finder.deadline());
             }
@@ -319,7 +326,7 @@ impl Link {
         let Some(this) = self.this.upgrade() else { return };
         let item = &state.items[deferred];
         // Without a waiter the part has timed out, and its rest is dropped.
-        let replies = item.parked.clone().filter(|_| item.waiter.is_some());
+        let replies = if item.waiter.is_some() { item.parked.clone() } else { None };
         let Some(mut parts) = state.take_back(client) else { return };
         let lane = state.lanes.by_client.entry(client).or_default();
         parts.append(&mut lane.held);

@@ -76,7 +76,7 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
     let mut target = Arc::clone(&part.waiter.target);
     let mut inputs = ReceiverInputs::default();
     // Drop the replies to a read if the client cannot accept them now. The read is repeated.
-    let mut answer = first.filter(|_| part.logged || target.has_room(part.waiter.part));
+    let mut answer = if part.logged || target.has_room(part.waiter.part) { first } else { None };
     let mut last = Progress::Made;
     let mut has_claim = false;
     loop {

@@ -579,7 +579,9 @@ impl Deferring {
     fn execute(&mut self, batch: &Batch, budget: u64) -> Bytes {
         let lane = batch.lane as usize;
         let logged = batch.session != 0;
-        if let Some(replies) = self.remembered.get(&batch.first_sequence).filter(|_| logged) {
+        if let Some(replies) = self.remembered.get(&batch.first_sequence)
+            && logged
+        {
             return replies.clone();
         }
         let is_held = logged && self.deferred[lane] > batch.watermark;

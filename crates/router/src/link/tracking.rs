@@ -87,7 +87,9 @@ impl Link {
         let mut state = self.state.lock();
         state.tracking.databases = Arc::clone(databases);
         if state.tracking.wanted == wanted {
-            if let Some(database) = changed.filter(|_| state.tracking.is_selective) {
+            if let Some(database) = changed
+                && state.tracking.is_selective
+            {
                 self.change_tracking(&mut state, database);
             }
             return;

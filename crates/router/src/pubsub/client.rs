@@ -219,7 +219,7 @@ impl HubClient {
     }
 
     /// Publishes at the first node that accepts the messages. That is the same node for as long as it is reachable, which
-    /// preserves their order. Returns a count for each that need not be sent again: a node of 0.6 takes only the first.
+    /// preserves their order. Returns the number of receivers of each.
     async fn publish_there(&self, message: WireMessage, later: Vec<WireMessage>) -> Vec<u64> {
         let total = 1 + later.len();
         let request = PublishRequest { message: Some(message), later };

@@ -415,9 +415,10 @@ impl ChannelIndex {
     fn want_pattern(&mut self, id: u64, pattern: &Bytes, is_wanted: bool) {
         let count = self.pattern_counts.entry(id).or_default();
         self.patterns.change(pattern, |ids| {
-            match is_wanted {
-                true => *count += usize::from(ids.insert(id)),
-                false => *count -= usize::from(ids.remove(&id)),
+            if is_wanted {
+                *count += usize::from(ids.insert(id))
+            } else {
+                *count -= usize::from(ids.remove(&id))
             }
             !ids.is_empty()
         });

@@ -157,13 +157,17 @@ mod tests {
     fn the_candidates_include_each_matching_pattern_once() {
         let patterns = texts(b"ab*?[]\\", 4);
         let mut index = PatternIndex::default();
-        patterns.iter().for_each(|pattern| index.change(pattern, |()| true));
+        for pattern in patterns.iter() {
+            index.change(pattern, |()| true);
+        }
         assert_eq!(index.len(), patterns.len());
         for channel in texts(b"ab]\\", 3) {
             let matches = |pattern: &&Bytes| Steps::default().glob(pattern, &channel, false);
             assert!(candidates(&index, &channel).iter().filter(matches).eq(patterns.iter().filter(matches)));
         }
-        patterns.iter().for_each(|pattern| index.change(pattern, |()| false));
+        for pattern in patterns.iter() {
+            index.change(pattern, |()| false);
+        }
         assert!(index.is_empty() && index.anchored.is_empty());
     }
 

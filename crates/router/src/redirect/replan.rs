@@ -5,17 +5,17 @@
 //! before: its reply is marked with [`merge::mark_whole`].
 
 use meridian_command::{
-    EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
+    EngineCommand, ReplyError, Route,
     wire::{self, Head, Record, Records},
 };
-use meridian_topology::{CrossShard, DatabaseId, Feature, slot_of};
-use smallvec::SmallVec;
+use meridian_topology::{CrossShard, DatabaseId, slot_of};
 
 use crate::{
     RoutingTable,
-    merge::{self, ShareReply, merge},
+    merge::{self, ShareReply},
     needs_several_shards,
-    plan::{ByKey, Plan, SplitCommand, link_of, plan},
+    plan::{Plan, link_of, plan},
+    shares::{Share, Shares, WholeCommand},
     transaction::may_join,
 };
 
@@ -52,21 +52,13 @@ enum ReplyPlan {
     /// The next reply of the piece with this index.
     Next(usize),
     /// The next replies of several pieces, merged into one.
-    MergedReply(ReplannedReply),
+    Merged(Shares),
+    /// Like `Merged`, for a command on all keys.
+    MergedWhole(Shares),
     /// The reply to the command for all shards with this index.
     ForAll(usize),
     /// The command cannot be executed with the current slot assignment.
     Refused(ReplyError),
-}
-
-#[derive(Debug)]
-struct ReplannedReply {
-    command: EngineCommand,
-    protocol: Protocol,
-    pieces: SmallVec<usize, 4>,
-    by_key: ByKey,
-    /// The command acts on all keys.
-    is_all: bool,
 }
 
 /// Plans the commands of a part with the given table.
@@ -239,15 +231,6 @@ impl Replanned {
     ) -> ReplyPlan {
         let inner = wire::without_key(record.clone());
         let command = inner.head.command;
-        let merged = |pieces, by_key, is_all| {
-            ReplyPlan::MergedReply(ReplannedReply {
-                command,
-                protocol: inner.head.protocol,
-                pieces,
-                by_key,
-                is_all,
-            })
-        };
         let args = inner.args();
         let added = args.as_slice().first().copied().unwrap_or_default();
         let behind = || args.from(inner.added()).iter();
@@ -255,8 +238,7 @@ impl Replanned {
         match plan {
             // The command may be one of several shares, planned when the database had more shards.
             Plan::One(link) if inner.is_about_all() && !command.spec().is_write() => {
-                let piece = self.put(link, |out| out.extend_from_slice(record.bytes));
-                merged([piece].into_iter().collect(), ByKey::new(), true)
+                ReplyPlan::MergedWhole(self.put_shares(record, plan, std::iter::once(link)))
             }
             Plan::One(link) => ReplyPlan::Next(self.put(link, |out| out.extend_from_slice(record.bytes))),
             Plan::Cursor { link, last_slot } => {
@@ -274,27 +256,28 @@ impl Replanned {
                 ReplyPlan::ForAll(self.for_all.len() - 1)
             }
             Plan::All | Plan::Random => {
-                let all = table.owners(database);
-                let pieces = all.map(|link| self.put(link, |out| out.extend_from_slice(record.bytes)));
-                merged(pieces.collect(), ByKey::new(), true)
+                ReplyPlan::MergedWhole(self.put_shares(record, plan, table.owners(database)))
             }
-            Plan::Split(split) => {
-                let SplitCommand { shares, by_key } = *split;
-                let (call, _) = inner.call();
-                let whole = || {
-                    table
-                        .format()
-                        .has(Feature::SplitIdempotency)
-                        .then(|| wire::fingerprint(inner.head, args.as_slice()))
-                };
-                let once = once.map(|once| wire::Once { whole: once.whole.or_else(whole), ..once });
-                let pieces = shares.iter().map(|share| {
-                    let args: Vec<&[u8]> = share.arguments.iter().map(|at| call[*at]).collect();
-                    self.put(share.link, |out| encode(out, record, once, &args))
-                });
-                merged(pieces.collect(), by_key, false)
-            }
+            Plan::Split(_) => ReplyPlan::Merged(self.put_shares(record, plan, std::iter::empty())),
         }
+    }
+
+    /// Appends each share of a record to its piece. `owners` get the whole record unless the plan splits it by its keys.
+    fn put_shares(&mut self, record: &Record<'_>, plan: Plan, owners: impl Iterator<Item = usize>) -> Shares {
+        let inner = wire::without_key(record.clone());
+        let (call, name) = inner.call();
+        let once = wire::Once::of(record);
+        let is_split = matches!(plan, Plan::Split(_));
+        let command =
+            WholeCommand { head: inner.head, call: &call, name, has_idempotency_key: once.is_some() };
+        Shares::split(plan, command, owners, |Share { link, args, whole }| {
+            if !is_split {
+                return self.put(link, |out| out.extend_from_slice(record.bytes));
+            }
+            // A share that is split again keeps the fingerprint of the client's command.
+            let once = once.map(|once| wire::Once { whole: once.whole.or(whole), ..once });
+            self.put(link, |out| encode(out, record, once, args))
+        })
     }
 
     /// Appends a record to the piece of a link, and returns the index of that piece.
@@ -322,37 +305,16 @@ impl Replanned {
                 ReplyPlan::Next(piece) => put_answer(next(&mut rest[*piece]), &mut out),
                 ReplyPlan::ForAll(at) => put_answer(next(&mut rest[self.taken + at]), &mut out),
                 ReplyPlan::Refused(error) => error.write(&mut out),
-                ReplyPlan::MergedReply(merged) => {
-                    let answers: SmallVec<ShareReply<'_>, 4> =
-                        merged.pieces.iter().map(|piece| next(&mut rest[*piece])).collect();
-                    merged.write(&answers, &mut out);
+                ReplyPlan::Merged(shares) => shares.merge(|piece| next(&mut rest[piece]), &mut out),
+                ReplyPlan::MergedWhole(shares) => {
+                    merge::mark_whole(&mut out);
+                    shares.merge(|piece| next(&mut rest[piece]), &mut out);
                 }
             }
             let length = u32::try_from(out.len() - start - 4).expect("replies are bounded");
             out[start..start + 4].copy_from_slice(&length.to_le_bytes());
         }
         out
-    }
-}
-
-impl ReplannedReply {
-    fn write(&self, answers: &[ShareReply<'_>], out: &mut Vec<u8>) {
-        let spec = self.command.spec();
-        if self.is_all {
-            merge::mark_whole(out);
-        }
-        if spec.route == Route::RandomShard {
-            // Prefer a reply with a key: some shards may be empty.
-            let is_key = |answer: &&ShareReply<'_>| {
-                answer.is_ok_and(|reply| !matches!(reply.get(..2), Some(b"$-" | b"_\r")))
-            };
-            match answers.iter().find(is_key).or(answers.first()) {
-                Some(answer) => put_answer(*answer, out),
-                None => ReplyWriter::new(out, self.protocol).null(),
-            }
-            return;
-        }
-        merge(spec.merge, spec.is_write(), self.protocol, answers, &self.by_key, out);
     }
 }
 

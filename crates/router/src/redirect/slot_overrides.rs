@@ -59,7 +59,9 @@ impl SlotOverrides {
             let newer: Vec<_> =
                 layout.moved.iter().map(|(run, owner)| (run, *owner)).filter(is_newer).collect();
             layout.moved.set(&[*run], to);
-            newer.iter().for_each(|(run, to)| layout.moved.set(&[*run], to));
+            for (run, to) in newer.iter() {
+                layout.moved.set(&[*run], to);
+            }
         }
         layout.moved != before.moved || layout.changed != before.changed
     }

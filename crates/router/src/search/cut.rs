@@ -10,7 +10,6 @@ use std::{pin::pin, time::Duration};
 use meridian_command::ReplyError;
 use meridian_rt::clock::Instant;
 use meridian_search::{IndexPoint, Operation, ShardReply, WordCounts};
-use meridian_topology::Feature;
 use tokio::time::timeout;
 
 use super::{
@@ -93,7 +92,7 @@ impl SearchClient<'_> {
             self.ask_in_pause(round, failed, to_begin).await?
         } else {
             let answers = self.ask_once(round, usize::MAX).await?;
-            let is_one_moment = !needs_cut || is_unchanged(round, &points, &answers);
+            let is_one_moment = !needs_cut || !has_changed(&answers);
             (answers, is_one_moment)
         };
         if is_one_moment {
@@ -141,15 +140,5 @@ impl SearchClient<'_> {
         };
         let is_one_moment = !are_done(&answers) || answers.iter().all(|(shard, _)| shard.point.lock == lock);
         Ok((answers, is_one_moment))
-    }
-}
-
-/// Whether no shard has had a change since its `first` point that matters. Those of release 0.6 only tell whether it had any.
-fn is_unchanged(round: Round<'_>, first: &[IndexPoint], answers: &Answers) -> bool {
-    if round.table.format().has(Feature::LiveSearch) {
-        !has_changed(answers)
-    } else {
-        !are_done(answers)
-            || first.iter().zip(answers).all(|(first, (shard, _))| first.lasts_until(shard.point))
     }
 }

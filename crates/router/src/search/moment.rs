@@ -36,8 +36,6 @@ impl SearchClient<'_> {
         question: Question<'_>,
         deadline: Instant,
     ) -> Result<Option<Watch>, ReplyError> {
-        let has_watches = self.router.table().format().require(Feature::LiveSearch);
-        has_watches.map_err(|incomplete| ReplyError::from_text(format!("ERR {incomplete}")))?;
         let number = &mut [0];
         let args = counting_args(question, number);
         let parts = self.ask(&Question::plain(Operation::CountWords, &args), deadline).await?;

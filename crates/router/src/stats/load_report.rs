@@ -283,7 +283,7 @@ mod tests {
                     leader = Leader { session: leader.session + 1, ..Leader::default() };
                 }
                 let response = (!is_one_in(8)).then(|| leader.take(&request));
-                ready(response.filter(|_| !is_one_in(8)).ok_or(()))
+                ready(if response.is_some() && !is_one_in(8) { response.ok_or(()) } else { Err(()) })
             };
             if reporter.report(&served, &map, &[listed(&held)], send).await.is_ok() {
                 assert!(held.iter().all(|one| leader.bytes.get(&one.database) == Some(&one.memory_bytes)));

@@ -111,8 +111,7 @@ impl Router {
     async fn request_statistics(&self, node: NodeId, database: DatabaseId) -> Option<Vec<ShardStatistics>> {
         let databases = vec![database.0];
         let mut client = ExecServiceClient::new(self.channel(node)?);
-        let call =
-            client.statistics(self.for_this_cluster(StatisticsRequest { databases, ..Default::default() }));
+        let call = client.statistics(self.for_this_cluster(StatisticsRequest { databases }));
         Some(response_within(STATISTICS_TIMEOUT, node, "statistics", call).await?.shards)
     }
 

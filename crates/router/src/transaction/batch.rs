@@ -217,9 +217,7 @@ impl Router {
         let records = &batch.records[..];
         let has_keys = wire::has_idempotency_key(records);
         // Only a program tells client-side caches which keys its scripts read.
-        let prepares_scripts = source == BatchSource::Pipeline
-            && coordinator.table.format().has(Feature::PreparedScripts)
-            && self.caches_of(database).is_none();
+        let prepares_scripts = source == BatchSource::Pipeline && self.caches_of(database).is_none();
         let mut is_program = !prepares_scripts && has_script(records) || wire::has_keyed_transaction(records);
         let one_by_one = coordinator.table.write_time(database) * wire::commands(records).count() as u32;
         coordinator.is_long_batch =

@@ -223,7 +223,9 @@ impl Router {
             if queue.waiting.len() >= WAITING_MAX {
                 return Admission::Alone(None);
             }
-            keys.iter().for_each(|key| *queue.awaited.entry(*key).or_default() += 1);
+            for key in keys.iter() {
+                *queue.awaited.entry(*key).or_default() += 1;
+            }
             queue.waiting.push_back(Member {
                 number,
                 keys,
@@ -242,7 +244,10 @@ impl Router {
             Err(_) => noticed.await,
         };
         if let Ok(Notice::Lead(mut group)) = noticed {
-            let Some(router) = self.this().filter(|_| !group.members.is_empty()) else {
+            if group.members.is_empty() {
+                return Admission::Alone(Some(Arc::clone(&group.in_flight)));
+            }
+            let Some(router) = self.this() else {
                 return Admission::Alone(Some(Arc::clone(&group.in_flight)));
             };
             let (notice, own) = oneshot::channel();

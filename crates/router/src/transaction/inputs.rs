@@ -39,7 +39,7 @@ impl ProgramInputs {
     pub(super) fn begin(&mut self, call: &Record<'_>) {
         for request in Records::new(commands_of(call)).flatten() {
             let Some(once) = wire::Once::of(&request) else { continue };
-            // Two calls under one idempotency key must conflict at the home.
+            // Two calls under one idempotency key must conflict at the host.
             self.selection.is_whole |= request.keys().iter().all(|key| key.is_empty());
             let is_in_batch = call.head.command == EngineCommand::ExecuteAll;
             if is_in_batch || wire::without_key(request).head.command.spec().route == Route::SplitKeys {

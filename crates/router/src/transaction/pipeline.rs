@@ -30,7 +30,7 @@ use super::{
     batch::{BatchCommands, BatchSetback, BatchSource, HALVED_REQUESTS_MIN, may_join},
     framed,
     groups::Admission,
-    has_script, home_link,
+    has_script, host_link,
     refusal::Refusals,
 };
 use crate::{
@@ -235,9 +235,9 @@ impl Router {
             return Ok(Vec::new());
         }
         if has_script(&batch.records) {
-            let home = |call: Record<'_>| home_link(table, part.database, &call);
+            let host = |call: Record<'_>| host_link(table, part.database, &call);
             let calls =
-                Records::new(commands).flatten().filter_map(|call| Some((home(call.clone())?, call.bytes)));
+                Records::new(commands).flatten().filter_map(|call| Some((host(call.clone())?, call.bytes)));
             self.provide_scripts(table, part.database, &calls.collect::<Vec<_>>()).await?;
         }
         match self.join(part.database, &batch.records, part.deadline).await {

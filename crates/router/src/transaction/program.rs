@@ -1,6 +1,6 @@
 //! Coordinates a *program*: a script or a command that needs the keys of several shards at once.
 //!
-//! The coordinator locks the keys that it knows of, fetches them, and has one shard, the *home*, run the program on the copies.
+//! The coordinator locks the keys that it knows of, fetches them, and has one shard, the *host*, run the program on the copies.
 //! Large values stay where they are, and their shards try the run's commands on them. If the run has used other keys or lacked
 //! such replies, it starts again with them. Otherwise the coordinator commits its writes under the same locks.
 
@@ -41,7 +41,7 @@ type LockedShares = BTreeMap<ShardId, Vec<u8>>;
 
 /// The index of the link to the shard that runs a program, and stores the reply under its idempotency key: that of its first
 /// key. The shard must have its scripts.
-pub fn home_link(table: &RoutingTable, database: DatabaseId, call: &Record<'_>) -> Option<usize> {
+pub fn host_link(table: &RoutingTable, database: DatabaseId, call: &Record<'_>) -> Option<usize> {
     match call.keys().into_iter().find(|key| !key.is_empty()) {
         Some(key) => table.owner_of_key(database, key),
         None => table.owners(database).next(),
@@ -69,8 +69,8 @@ impl Coordinator<'_> {
     /// Those may be only the first ones, if the batch [may end](BatchCommands::may_end_after) after their number.
     ///
     /// # Errors
-    /// [`Setback::Failed`] if any might behave otherwise alone. They share a budget, and before format 7 any error
-    /// may come from it. Before format 8, a script's report cannot be told apart from those of the others.
+    /// [`Setback::Failed`] if any might behave otherwise alone. They share a budget. Without framed replies, a script's
+    /// report cannot be told apart from those of the others.
     pub(super) async fn run_together(&mut self, batch: &BatchCommands) -> Result<Vec<u8>, Setback> {
         let records = &batch.records[..];
         let db_index = Records::new(records).flatten().next().map_or(0, |first| first.head.db_index);
@@ -88,12 +88,11 @@ impl Coordinator<'_> {
         let mut replies = Vec::new();
         let parsed = elements(&reply).ok_or(Setback::Failed(NOT_TOGETHER))?;
         let executed = parsed.left();
-        let has_own_errors = self.table.format().has(Feature::AtomicStops);
         for mut one in parsed {
             if self.frames_replies() {
                 one = content_of_bulk(one).ok_or(ReplyError::INTERNAL_MALFORMED)?;
             }
-            if ReplyError::from_reply(one).is_some_and(|error| !has_own_errors || !batch.may_keep(&error)) {
+            if ReplyError::from_reply(one).is_some_and(|error| !batch.may_keep(&error)) {
                 return Err(Setback::Failed(NOT_TOGETHER));
             }
             Replies::put(&mut replies, one);
@@ -115,10 +114,10 @@ impl Coordinator<'_> {
     /// Runs a program until it has had all its inputs, and keeps their locks. Nothing is written yet.
     async fn evaluate(&mut self, call: &Record<'_>, is_batch: bool) -> Result<ProgramResult, Setback> {
         let table = Arc::clone(&self.table);
-        let home = home_link(&table, self.database, call).ok_or(ReplyError::NO_MAP)?;
+        let host = host_link(&table, self.database, call).ok_or(ReplyError::NO_MAP)?;
         let requests = if is_batch { commands_of(call) } else { call.bytes };
-        self.router.provide_scripts(&table, self.database, &[(home, requests)]).await?;
-        let home = table.link(home);
+        self.router.provide_scripts(&table, self.database, &[(host, requests)]).await?;
+        let host = table.link(host);
         self.inputs.begin(call);
         let may_write = call.inner().any(|one| one.head.command.spec().is_write());
         let kind = if may_write { PrepareKind::ExclusiveLocks } else { PrepareKind::SharedLocks };
@@ -129,8 +128,8 @@ impl Coordinator<'_> {
             is_batch,
             is_long: self.is_long_batch,
             frames_replies: is_batch && self.frames_replies(),
-            scans_ranges: table.format().has(Feature::BoundedPrograms),
-            home: home.shard(),
+            scans_ranges: true,
+            host: host.shard(),
             slots: table.slot_ends(self.database),
         };
         let mut locked = LockedShares::new();
@@ -139,7 +138,7 @@ impl Coordinator<'_> {
             if self.inputs.selection.is_whole && is_batch {
                 return Err(Setback::Failed(NOT_TOGETHER));
             }
-            let by_shard = self.divide(&self.inputs.selection, home)?;
+            let by_shard = self.divide(&self.inputs.selection, host)?;
             if needs_locks {
                 for (_, Vote { point, .. }) in self.lock(kind, &by_shard, call, &mut locked).await? {
                     // Every key that a shard may have shown as expired is expired in the run.
@@ -152,7 +151,7 @@ impl Coordinator<'_> {
                 }
             }
             // Under the same locks, runs differ only in their inputs, even if they derive keys from the time.
-            needs_locks = match self.run_once(call, &by_shard, &head, home).await {
+            needs_locks = match self.run_once(call, &by_shard, &head, host).await {
                 Ok(Answer::Data(result)) => {
                     return Ok(ProgramResult::decode(&result).ok_or(ReplyError::INTERNAL_MALFORMED)?);
                 }
@@ -202,27 +201,29 @@ impl Coordinator<'_> {
         call: &Record<'_>,
         by_shard: &ShardSelections,
         head: &RunHead,
-        home: &Link,
+        host: &Link,
     ) -> Result<Answer, ReplyError> {
         let selection = &self.inputs.selection;
-        self.track_reads(call, selection, head.home);
+        self.track_reads(call, selection, head.host);
         let _turn = self.router.turns.take(self.database, Vec::new(), RUNS_AT_ONCE_MAX).await;
         let Some(fetched) = self.fetch(by_shard, head).await? else { return Ok(Answer::LocksLost) };
         let head = head.encode();
         let selection = selection.encode();
         let mut args = vec![&head[..], &selection, &fetched, call.bytes];
         args.extend(self.inputs.receivers.encoded());
-        self.ask(home, record(internal(EngineCommand::TxRun), &args)).await
+        self.ask(host, record(internal(EngineCommand::TxRun), &args)).await
     }
 
     /// Tells the client's cache which keys a script may read, before they are read.
-    fn track_reads(&self, call: &Record<'_>, selection: &KeySelection, home: ShardId) {
-        if let Some(caches) = self.router.caches_of(self.database).filter(|_| call.has_script()) {
+    fn track_reads(&self, call: &Record<'_>, selection: &KeySelection, host: ShardId) {
+        if let Some(caches) = self.router.caches_of(self.database)
+            && call.has_script()
+        {
             let read = selection.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
             // The keys that match a pattern are not known here.
             let flushed = !selection.patterns.is_empty();
             let touched = TouchedKeys { read, flushed, database: self.database, ..TouchedKeys::default() };
-            caches.touched(home, &[self.client], &[touched]);
+            caches.touched(host, &[self.client], &[touched]);
         }
     }
 
@@ -253,7 +254,7 @@ impl Coordinator<'_> {
     }
 
     /// The part of a selection that each shard locks.
-    fn divide(&self, selection: &KeySelection, home: &Arc<Link>) -> Result<ShardSelections, ReplyError> {
+    fn divide(&self, selection: &KeySelection, host: &Arc<Link>) -> Result<ShardSelections, ReplyError> {
         let KeySelection { keys, patterns, is_whole, covers_all, scans, copied, calls, idempotency_keys } =
             selection;
         let empty = |link: &Arc<Link>| {
@@ -269,9 +270,11 @@ impl Coordinator<'_> {
                 },
             )
         };
-        let all = self.table.owners(self.database).filter(|_| *is_whole).map(|link| self.table.link(link));
+        let owners: Vec<usize> =
+            if *is_whole { self.table.owners(self.database).collect() } else { Vec::new() };
+        let all = owners.into_iter().map(|link| self.table.link(link));
         let mut by_shard: BTreeMap<_, _> =
-            all.chain([home]).map(|link| (link.shard(), empty(link))).collect();
+            all.chain([host]).map(|link| (link.shard(), empty(link))).collect();
         for key in keys {
             let link = self.link_of(key)?;
             let (_, own) = by_shard.entry(link.shard()).or_insert_with(|| empty(link));
@@ -282,17 +285,16 @@ impl Coordinator<'_> {
         Ok(by_shard)
     }
 
-    /// The selected keys of all shards but the home. `None` if one has released its locks.
+    /// The selected keys of all shards but the host. `None` if one has released its locks.
     ///
     /// The shards share one limit of memory. Those that need more than an equal part get the rest, one after the other.
     async fn fetch(&self, by_shard: &ShardSelections, head: &RunHead) -> Result<Option<Vec<u8>>, ReplyError> {
         let encoded = head.encode();
-        let is_bounded = self.table.format().has(Feature::BoundedPrograms);
         let ask = |(link, own): &(Arc<Link>, KeySelection), allowance: CopyAllowance| {
             let args = [&encoded[..], &own.encode(), &allowance.encode()];
-            (Arc::clone(link), record(internal(EngineCommand::TxFetch), &args[..2 + usize::from(is_bounded)]))
+            (Arc::clone(link), record(internal(EngineCommand::TxFetch), &args))
         };
-        let others: Vec<_> = by_shard.values().filter(|(link, _)| link.shard() != head.home).collect();
+        let others: Vec<_> = by_shard.values().filter(|(link, _)| link.shard() != head.host).collect();
         let equal = CopyAllowance { used: 0, shards: others.len() as u64 };
         let first = others.iter().map(|own| ask(own, equal));
         let answers =

@@ -13,7 +13,7 @@ use meridian_command::{
     EngineCommand, ReplyError,
     wire::{self, Decision, ParticipantReply, PrepareHead, TransactionId, TransactionOrder},
 };
-use meridian_topology::{DatabaseId, Feature, ShardId};
+use meridian_topology::{DatabaseId, ShardId};
 
 use crate::{Link, Router, ShardCall};
 
@@ -47,9 +47,10 @@ impl Router {
                 failure.map_or(Ok(()), Err)?;
                 // A shard leaves the map only once no participant needs its record of a commit, or that record is lost.
                 let is_committed = points.len() == head.shards.len();
-                break match is_committed {
-                    true => TransactionOrder::Commit(head.id, Decision::of(points)),
-                    false => TransactionOrder::Abort(head.id),
+                break if is_committed {
+                    TransactionOrder::Commit(head.id, Decision::of(points))
+                } else {
+                    TransactionOrder::Abort(head.id)
                 };
             };
             match answer.as_deref().map(ParticipantReply::decode) {
@@ -92,13 +93,9 @@ impl Router {
 
     /// The transactions that a shard has prepared; `None` if it does not tell.
     async fn prepared_at(&self, shard: ShardId) -> Option<BTreeSet<TransactionId>> {
-        let reply = if self.map().format.has(Feature::UnloggedPreparedList) {
-            let call = ShardCall::of(DatabaseId::DEFAULT, EngineCommand::TxList, std::iter::empty());
-            let replies = self.execute_as_given(&*self.link_to(shard)?, call.planned_at(0)).await.ok()?;
-            replies.first().ok()?.to_vec()
-        } else {
-            self.order(shard, DatabaseId::DEFAULT, &TransactionOrder::ListPrepared).await.ok()?
-        };
+        let call = ShardCall::of(DatabaseId::DEFAULT, EngineCommand::TxList, std::iter::empty());
+        let replies = self.execute_as_given(&*self.link_to(shard)?, call.planned_at(0)).await.ok()?;
+        let reply = replies.first().ok()?.to_vec();
         let ParticipantReply::List(ids) = ParticipantReply::decode(&reply)? else { return None };
         Some(ids.into_iter().collect())
     }

@@ -10,7 +10,7 @@ use meridian_command::{
     EngineCommand, Group, ReplyError,
     wire::{Head, Record},
 };
-use meridian_topology::{DatabaseId, Feature};
+use meridian_topology::DatabaseId;
 
 use super::{Sender, Turn, Veto, internal, record, streams};
 use crate::{
@@ -54,11 +54,6 @@ fn awaited_keys<'a>(call: &Record<'a>) -> Vec<&'a [u8]> {
 }
 
 impl Router {
-    /// Whether a blocking command finds its key with [`Router::find_elements`].
-    pub fn pops_without_locks(&self, call: &Record<'_>) -> bool {
-        call.is_pop() && self.table().format().has(Feature::PopsWithoutLocks)
-    }
-
     /// Runs a blocking command without blocking. `None` if it has found no element. `veto` is asked before an element is taken,
     /// and its error is then the reply.
     pub async fn try_take(&self, from: Sender, record: &[u8], veto: Veto<'_>) -> Option<Vec<u8>> {
@@ -85,7 +80,7 @@ impl Router {
             all.sort_by_key(|at| keys[*at]);
             *turn = Some(self.turns.take(database, wait_record(call, &keys, &all), 1).await);
             // The last client may have left elements, which a read finds sooner than a wait.
-            if self.pops_without_locks(call) {
+            if call.is_pop() {
                 return Ok(());
             }
         }
@@ -102,9 +97,10 @@ impl Router {
             waits.push(self.wait_at(link, wait.planned_at(table.version_on(database, link.shard()))));
         }
         let first = async { waits.next().await.unwrap_or(Err(ReplyError::INTERNAL_MALFORMED)) };
-        match streams::claims(call) {
-            true => tokio::time::timeout(CLAIM_POLL_INTERVAL, first).await.unwrap_or(Ok(())),
-            false => first.await,
+        if streams::claims(call) {
+            tokio::time::timeout(CLAIM_POLL_INTERVAL, first).await.unwrap_or(Ok(()))
+        } else {
+            first.await
         }
     }
 

@@ -33,7 +33,9 @@ impl Disk for RealDisk {
                 None => break,
             }
         }
-        if let Some(parent) = path.parent().filter(|_| missing.len() > 1) {
+        if let Some(parent) = path.parent()
+            && missing.len() > 1
+        {
             fs::create_dir_all(parent)?;
         }
         fs::DirBuilder::new().recursive(true).mode(OWNERS_DIRECTORY).create(path)?;

@@ -6,6 +6,7 @@ use super::{CjsonSettings, Invalid, NESTED_MAX};
 use crate::{
     budget::is_too_long,
     float,
+    legacy::prices,
     order::{self, OrderedKey},
     work,
 };
@@ -84,7 +85,7 @@ fn put_table(config: &CjsonSettings, out: &mut Vec<u8>, table: &Table, depth: i6
         return Err(format!("Cannot serialise, excessive nesting ({depth})"));
     }
     work::add(2 * work::VALUE);
-    work::add_if_long_runs(8 * work::VALUE);
+    prices::add_if_long_runs(8 * work::VALUE);
     let text = |error: mlua::Error| error.to_string();
     let sorted = order::sorted_keys(table).map_err(text)?;
     let keys = sorted.ok_or_else(|| cannot(unordered_key(table), KEY_KIND))?;

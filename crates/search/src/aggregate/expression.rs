@@ -110,10 +110,14 @@ impl Expression {
             Expression::Not(inner) => inner.properties(names),
             Expression::Chain(first, rest) => {
                 first.properties(names);
-                rest.iter().for_each(|(_, operand)| operand.properties(names));
+                for (_, operand) in rest.iter() {
+                    operand.properties(names);
+                }
             }
             Expression::Call(_, arguments) => {
-                arguments.iter().for_each(|argument| argument.properties(names))
+                for argument in arguments.iter() {
+                    argument.properties(names);
+                }
             }
         }
     }

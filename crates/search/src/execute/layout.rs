@@ -81,8 +81,11 @@ impl Layout {
         let form =
             if is_json && request.dialect >= Some(3) { ColumnForm::Serialized } else { ColumnForm::First };
         let inputs = inputs(&request.steps)?;
-        let sort_by =
-            request.page.as_ref().and_then(|page| page.sort_by.as_ref()).filter(|_| request.loads_all);
+        let sort_by = if request.loads_all {
+            request.page.as_ref().and_then(|page| page.sort_by.as_ref())
+        } else {
+            None
+        };
         for (source, name) in sort_by
             .map(|name| (name, name))
             .into_iter()

@@ -143,22 +143,26 @@ impl FieldIndex {
         let mut has_room = true;
         match (&mut self.structure, prepared) {
             (Structure::Tags(dictionary) | Structure::Text(dictionary), Prepared::Texts(texts)) => {
-                if let Some(first) = texts.first().filter(|_| field.has(Flag::Sortable)) {
+                if let Some(first) = texts.first()
+                    && field.has(Flag::Sortable)
+                {
                     let text = if field.has(Flag::Unnormalized) { first.clone() } else { folded(first) };
                     has_room = growth.take(2 * size_of::<Bytes>() + text.len());
                     self.sort_bytes += 2 * size_of::<Bytes>() + text.len();
                     *self.sort_texts.get_mut(id) = Some(text.into());
                 }
                 let mut terms = SmallVec::<u32, 8>::new();
-                for text in texts.into_iter().filter(|_| !field.has(Flag::NoIndex)) {
-                    terms.extend(terms.first().map(|_| GAP));
-                    tokenize(text, field, schema, |term| {
-                        if has_room {
-                            let before = dictionary.bytes();
-                            terms.push(dictionary.add(id, term));
-                            has_room = growth.take(dictionary.bytes() - before + size_of::<u32>());
-                        }
-                    });
+                if !field.has(Flag::NoIndex) {
+                    for text in texts.into_iter() {
+                        terms.extend(terms.first().map(|_| GAP));
+                        tokenize(text, field, schema, |term| {
+                            if has_room {
+                                let before = dictionary.bytes();
+                                terms.push(dictionary.add(id, term));
+                                has_room = growth.take(dictionary.bytes() - before + size_of::<u32>());
+                            }
+                        });
+                    }
                 }
                 dictionary.set_terms(id, &terms);
             }

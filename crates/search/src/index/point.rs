@@ -20,7 +20,8 @@ impl Point {
     /// Parses `longitude,latitude`, also with a space for the comma.
     pub(super) fn parse(text: &[u8]) -> Option<Point> {
         let mut parts = text.split(|byte| b", ".contains(byte)).filter(|part| !part.is_empty());
-        Point::new(number(parts.next()?)?, number(parts.next()?)?).filter(|_| parts.next().is_none())
+        let point = Point::new(number(parts.next()?)?, number(parts.next()?)?)?;
+        parts.next().is_none().then_some(point)
     }
 
     /// The latitudes that a circle around it may reach.

@@ -47,7 +47,9 @@ fn feed(datum: &Datum, hasher: &mut impl Hasher) {
         }
         Datum::List(list) => {
             list.len().hash(hasher);
-            list.iter().for_each(|datum| feed(datum, hasher));
+            for datum in list.iter() {
+                feed(datum, hasher);
+            }
         }
     }
 }

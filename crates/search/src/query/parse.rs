@@ -81,9 +81,10 @@ impl Parser<'_> {
     }
 
     fn expression(&mut self) -> Parsed {
-        match self.is_legacy {
-            true => self.intersection(|parser| parser.union(Parser::run)),
-            false => self.union(|parser| parser.intersection(Parser::operand)),
+        if self.is_legacy {
+            self.intersection(|parser| parser.union(Parser::run))
+        } else {
+            self.union(|parser| parser.intersection(Parser::operand))
         }
     }
 

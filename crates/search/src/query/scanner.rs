@@ -104,11 +104,10 @@ impl<'a> Scanner<'a> {
         let value =
             self.parameters.get(name).ok_or_else(|| refusal!("No such parameter `{}`", quoted(name)))?;
         self.substituted_bytes += value.len();
-        match self.substituted_bytes > SUBSTITUTED_BYTES_MAX {
-            true => Err(ReplyError::new(
-                "ERR The parameters of a query can take at most 1 MB, counted at each use",
-            )),
-            false => Ok(value.to_vec()),
+        if self.substituted_bytes > SUBSTITUTED_BYTES_MAX {
+            Err(ReplyError::new("ERR The parameters of a query can take at most 1 MB, counted at each use"))
+        } else {
+            Ok(value.to_vec())
         }
     }
 

@@ -120,7 +120,9 @@ impl Codes {
             *components.select_nth_unstable_by(all.len() / 2, f64::total_cmp).1
         };
         self.centre = (0..all.values().next().map_or(0, Vec::len)).map(median).collect();
-        all.iter().for_each(|(node, vector)| self.set(*node, vector));
+        for (node, vector) in all.iter() {
+            self.set(*node, vector);
+        }
     }
 
     pub(super) fn encode(&self, vector: &[f64]) -> OwnedCode {
@@ -268,9 +270,10 @@ impl Codes {
         let (other_offset, other_length, other_error) = widen(other);
         let rounding = SLACK * (offset + other_offset + length * other_length) + f64::from(f32::MIN_POSITIVE);
         let margin = self.factor * (length * other_error + error * (other_length + other_error)) + rounding;
-        match margin.is_finite() {
-            true => ((estimate - margin) as f32, (estimate + margin) as f32),
-            false => (f32::NEG_INFINITY, f32::INFINITY),
+        if margin.is_finite() {
+            ((estimate - margin) as f32, (estimate + margin) as f32)
+        } else {
+            (f32::NEG_INFINITY, f32::INFINITY)
         }
     }
 }

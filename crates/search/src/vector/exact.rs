@@ -94,7 +94,9 @@ fn checked(mut vector: Vec<f64>, options: &VectorOptions) -> Result<Vec<f64>, &'
             return Err("A zero vector has no cosine distance");
         }
         let factor = squared.sqrt().recip();
-        vector.iter_mut().for_each(|component| *component *= factor);
+        for component in vector.iter_mut() {
+            *component *= factor;
+        }
     }
     Ok(vector)
 }

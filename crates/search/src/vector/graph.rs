@@ -123,7 +123,9 @@ impl Graph {
         for level in (level + 1..=self.top_level(best.node())).rev() {
             loop {
                 let links = self.links(best.node(), level);
-                links.iter().for_each(|node| codes.prefetch(*node));
+                for node in links.iter() {
+                    codes.prefetch(*node);
+                }
                 match links.iter().map(|node| codes.near(query, *node)).min() {
                     Some(nearer) if nearer < best => best = nearer,
                     _ => break,
@@ -218,7 +220,9 @@ impl Graph {
                 // Searches would miss a node with few links.
                 top_up(&mut links, found, self.links_max(level) / 3);
                 self.set_links(node, level, &links);
-                links.iter().for_each(|neighbour| self.add_link(codes, *neighbour, level, node));
+                for neighbour in links.iter() {
+                    self.add_link(codes, *neighbour, level, node);
+                }
             }
         }
         if highest < Some(top) {
@@ -237,7 +241,9 @@ impl Graph {
     /// The live ones of some nodes, by their distance from another.
     fn ranked(&self, codes: &Codes, from: u32, mut nodes: Vec<u32>) -> Vec<Near> {
         nodes.retain(|node| *node != from && !self.deleted.contains(*node));
-        nodes.iter().for_each(|node| codes.prefetch(*node));
+        for node in nodes.iter() {
+            codes.prefetch(*node);
+        }
         let mut ranked: Vec<Near> = nodes.into_iter().map(|node| codes.near(codes.of(from), node)).collect();
         ranked.sort_unstable();
         ranked.dedup();

@@ -28,9 +28,12 @@ fn with_first<T>(file: &Path, look: impl FnOnce(&X509Certificate<'_>, &[u8]) -> 
 
 /// Reads a node or admin certificate. Also fails for that of a CA.
 pub fn read_issued(file: &Path) -> Result<Certificate, CertError> {
-    let read = with_first(file, |parsed, der| match parsed.is_ca() {
-        true => Err("this is a CA certificate; specify a node or admin certificate"),
-        false => Certificate::parse(der).ok_or("cannot parse the certificate"),
+    let read = with_first(file, |parsed, der| {
+        if parsed.is_ca() {
+            Err("this is a CA certificate; specify a node or admin certificate")
+        } else {
+            Certificate::parse(der).ok_or("cannot parse the certificate")
+        }
     });
     read?.map_err(|reason| unusable(file, &reason))
 }
@@ -58,7 +61,8 @@ fn names(file: &Path) -> Result<Vec<String>, CertError> {
 pub fn is_valid_for(file: &Path, host: &str) -> Result<bool, CertError> {
     let address = host.parse::<std::net::IpAddr>().ok();
     let own = address.map_or_else(|| host.to_ascii_lowercase(), |address| address.to_string());
-    let wildcard = own.split_once('.').filter(|_| address.is_none()).map(|(_, domain)| format!("*.{domain}"));
+    let wildcard =
+        if address.is_none() { own.split_once('.').map(|(_, domain)| format!("*.{domain}")) } else { None };
     Ok(names(file)?.iter().any(|name| *name == own || Some(name) == wildcard.as_ref()))
 }
 

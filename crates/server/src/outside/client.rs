@@ -129,8 +129,8 @@ impl ApplicationClient<'_> {
                 let failed = |error| broken(http_client::cause(error));
                 let mut response = request.send().await.map_err(failed)?;
                 let mut body = Vec::new();
-                while let Some(chunk) =
-                    response.chunk().await.map_err(failed)?.filter(|_| body.len() < RESPONSE_BYTES_MAX)
+                while let Some(chunk) = response.chunk().await.map_err(failed)?
+                    && body.len() < RESPONSE_BYTES_MAX
                 {
                     body.extend_from_slice(&chunk);
                 }

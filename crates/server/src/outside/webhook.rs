@@ -75,10 +75,12 @@ impl Notifications {
             is_news || is_sender && !self.delivered.contains(*key)
         });
         let resolved = self.firing.iter().filter(|(key, _)| !now.contains_key(*key));
-        let resolved =
-            resolved.chain(self.ended.iter().filter(|_| is_sender).map(|(key, (finding, _))| (key, finding)));
+        let mut resolved: Vec<_> = resolved.collect();
+        if is_sender {
+            resolved.extend(self.ended.iter().map(|(key, (finding, _))| (key, finding)));
+        }
         let appeared = appeared.map(|(_, finding)| (finding.clone(), true));
-        appeared.chain(resolved.map(|(_, finding)| (finding.clone(), false))).collect()
+        appeared.chain(resolved.into_iter().map(|(_, finding)| (finding.clone(), false))).collect()
     }
 
     /// Whether this node has to send a change.
@@ -177,11 +179,12 @@ impl Webhook {
     async fn send(&self, finding: &Finding, is_firing: bool) -> Result<(), DeliveryFailure> {
         let Webhook { cluster, node, .. } = self;
         let Finding { check, severity, subject, evidence, remedy, .. } = finding;
-        let text = match is_firing {
-            true => format!(
+        let text = if is_firing {
+            format!(
                 "meridian {severity}: {check}, {subject}: {evidence}, as seen from node {node}. Remedy: {remedy}"
-            ),
-            false => format!("meridian resolved: {check}, {subject}"),
+            )
+        } else {
+            format!("meridian resolved: {check}, {subject}")
         };
         let body = json!({
             "status": if is_firing { "firing" } else { "resolved" },

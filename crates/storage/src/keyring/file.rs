@@ -61,7 +61,7 @@ impl KeysFile {
             let wrapped = WrappedKey(std::array::from_fn(|at| entry[4 + at]));
             let masters = OpenError::require_master(&self.directory, wrapped.master(), masters)?;
             is_current &= wrapped.master() == masters.current();
-            let key = wrapped.open(masters, &context(number)).ok().filter(|_| number != PLAIN);
+            let key = if number != PLAIN { wrapped.open(masters, &context(number)).ok() } else { None };
             keys.push((number, key.ok_or_else(invalid)?));
         }
         Ok(Loaded { keys, is_current, has_other_copy })

@@ -104,7 +104,11 @@ pub(crate) fn decode_segment_header(bytes: &[u8]) -> Result<(Stamp, Option<KeyHe
     let key = match u32_at(bytes, 8) {
         PLAIN_FORMAT => None,
         ENCRYPTED_FORMAT => {
-            let key = KeyHeader::decode(&bytes[SEGMENT_HEADER..]).filter(|_| is_intact(SEGMENT_HEADER_MAX));
+            let key = if is_intact(SEGMENT_HEADER_MAX) {
+                KeyHeader::decode(&bytes[SEGMENT_HEADER..])
+            } else {
+                None
+            };
             Some(key.ok_or(BadHeader::Damaged)?)
         }
         newer => return Err(BadHeader::NewerFormat(newer)),
@@ -182,7 +186,7 @@ impl RecordHeader {
 
     /// Decrypts the payload and tag of the record at `offset` in place, and returns whether they are authentic.
     pub(crate) fn open(&self, key: Option<&FileKey>, offset: u64, stored: &mut [u8]) -> bool {
-        let key = key.filter(|_| self.kind != RecordKind::Seal);
+        let key = if self.kind != RecordKind::Seal { key } else { None };
         key.is_none_or(|key| key.open_record(offset, &self.associated(), stored).is_ok())
     }
 

@@ -337,10 +337,10 @@ fn recycle(shared: &SparesState, path: &Path, wanted: u64) -> io::Result<()> {
     shared.disk.rename(path, &spare)?;
     // The rename must be durable before the file's header is overwritten.
     shared.disk.sync_dir(&shared.directory)?;
-    let shortened = shared.disk.open(&spare, false).and_then(|file| match file.len()? > wanted {
-        true => file.set_len(wanted),
-        false => Ok(()),
-    });
+    let shortened = shared
+        .disk
+        .open(&spare, false)
+        .and_then(|file| if file.len()? > wanted { file.set_len(wanted) } else { Ok(()) });
     if let Err(error) = shortened {
         tracing::info!(path = %spare.display(), %error, "a spare log segment is left for the next start");
         return Ok(());

@@ -77,7 +77,9 @@ impl Node {
         wait(|done| node.log.group(PURGED).purge(LogPosition { term: 1, index: 28 }, done)).unwrap();
         node.log.group(IDLE).save_committed(secret(1, 1));
         wait(|done| node.log.group(IDLE).save_vote(secret(2, 1), done)).unwrap();
-        [1..20, 20..31, 31..33].into_iter().for_each(|indexes| append(IDLE, indexes));
+        for indexes in [1..20, 20..31, 31..33].into_iter() {
+            append(IDLE, indexes);
+        }
         let mut snapshot = node.snapshots.create(PURGED, secret(0, 1), None).unwrap();
         (1..4).for_each(|number| snapshot.write(&secret(number, 50)).unwrap());
         snapshot.finish().unwrap();
@@ -145,7 +147,9 @@ fn files(disk: &SimDisk) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Replaces all files by these.
 fn restore(disk: &SimDisk, image: &BTreeMap<PathBuf, Vec<u8>>) {
     disk.kill();
-    files(disk).keys().for_each(|path| disk.mount().remove(path).unwrap());
+    for path in files(disk).keys() {
+        disk.mount().remove(path).unwrap();
+    }
     for (path, bytes) in image {
         disk.mount().open(path, true).unwrap().write_at(bytes, 0).unwrap();
     }

@@ -24,7 +24,9 @@ fn create(snapshots: &Snapshots, group: u32) -> io::Result<SnapshotWriter> {
 
 fn write(snapshots: &Snapshots, group: u32, chunks: &[Bytes]) -> SnapshotFile {
     let mut writer = create(snapshots, group).unwrap();
-    chunks.iter().for_each(|chunk| writer.write(chunk).unwrap());
+    for chunk in chunks.iter() {
+        writer.write(chunk).unwrap();
+    }
     writer.finish().unwrap()
 }
 

@@ -10,7 +10,7 @@ const FOLDER: &str = "/data/spool";
 const BYTES_MAX: u64 = 8000;
 
 fn start(disk: &SimDisk, has_key: bool) -> io::Result<(Spool, Keyring)> {
-    let masters = MasterKeys::parse("a".repeat(64).as_bytes()).ok().filter(|_| has_key);
+    let masters = if has_key { MasterKeys::parse("a".repeat(64).as_bytes()).ok() } else { None };
     let keys = Keyring::new(masters);
     let disk = disk.mount();
     for folder in ["/data/log", "/data/snapshots"] {

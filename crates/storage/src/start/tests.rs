@@ -131,7 +131,9 @@ fn with_any_two_files_lost_or_damaged_a_node_has_all_entries_or_refuses_and_chan
         for (at, first) in faults.iter().enumerate() {
             for second in &faults[at..] {
                 let mut files = whole.clone();
-                [first, second].into_iter().for_each(|(harm, path)| harm(&mut files, path));
+                for (harm, path) in [first, second].into_iter() {
+                    harm(&mut files, path);
+                }
                 refusals += usize::from(refusal(&files, now).is_some());
             }
         }

@@ -62,7 +62,9 @@ impl DependencyGraph {
     fn unsortable(&self) -> Vec<bool> {
         let mut after = vec![Vec::new(); self.before.len()];
         for (vertex, before) in self.before.iter().enumerate() {
-            before.iter().for_each(|(first, _)| after[*first].push(vertex));
+            for (first, _) in before.iter() {
+                after[*first].push(vertex);
+            }
         }
         let mut waiting: Vec<usize> = self.before.iter().map(Vec::len).collect();
         let mut ready: Vec<usize> = (0..waiting.len()).filter(|vertex| waiting[*vertex] == 0).collect();

@@ -1,4 +1,4 @@
-//! Changes the archive's destination so that one of the two can restore every moment. Since format 8.
+//! Changes the archive's destination so that one of the two can restore every moment.
 //!
 //! The new destination can restore nothing before its first backup. The shards therefore keep their timelines, and upload
 //! each segment to both, until the former destination has all changes up to that backup.

@@ -39,27 +39,16 @@ features! {
     ScriptWork = 2,
     /// `MEMORY USAGE` in a script depends on the data alone; older formats reject it in scripts that may write.
     ScriptMemoryUsage = 2,
-    /// Nodes can be drained, decommissioned and declared lost; in older formats every node is active.
-    NodeStates = 2,
     /// A shard on two nodes has two voters; older formats keep one, and would undo the second.
     TwoVoters = 2,
 
-    /// There are databases other than the default one, and their usage is counted; older formats have only the default
-    /// one.
-    Databases = 3,
     /// Shards store the replies to writes with an idempotency key; older formats reject the key.
     IdempotencyKeys = 3,
 
     /// Shards and databases have placements, and databases a spread; older formats reject both.
     Placements = 4,
-    /// Databases move between shards, and unused shards are removed; older formats do neither.
-    SlotMoves = 4,
-    /// A command for all shards holds their slots in place; older formats send a logged `DBSIZE` instead.
-    SlotHolds = 4,
     /// Arrays exist, with their event class and their `DUMP` payloads; older formats reject all three.
     Arrays = 4,
-    /// Nodes announce their named listeners and changed client addresses; in older formats they do not.
-    Listeners = 4,
     /// HTTP clients may call some commands in ways that Redis rejects; older formats reject those calls too.
     Lenience = 4,
     /// Scripts see the descriptions of `ACL GENTOKEN`, `ACL RESTTOKEN`, `CLIENT CONSISTENCY`, `CLIENT IDEMPOTENCY` and
@@ -81,8 +70,6 @@ features! {
     NoIntrospectionInLog = 5,
     /// A script may not call commands that would see only its own shard; older formats answer for that shard.
     NoPartialViewsInScripts = 5,
-    /// A transaction that neither writes nor watches bypasses the log; older formats log it.
-    UnloggedReadTransactions = 5,
     /// Large values are stored in snapshots and restored in chunks; older formats keep each value whole.
     ChunkedValues = 5,
     /// A shard executes no command for a slot that it has handed over; older formats trust the section's slot map
@@ -110,19 +97,12 @@ features! {
     /// The only copy of a shard relies on the log's record of its segments; in older formats a node may be rolled back
     /// to a version that keeps none.
     RecordedSegments = 5,
-    /// Data directories can be encrypted, which older versions cannot read; a node with a key marks its directory at
-    /// once, whatever the cluster's format.
-    Encryption = 5,
     /// Tokens have labels and times, databases have allow-lists, and changes of users are validated; older formats drop
     /// the new fields.
     AccessRules = 5,
-    /// Nodes announce the fingerprint of their cluster secret; in older formats the map holds none.
-    SecretFingerprints = 5,
-    /// The cluster keeps a usage history and a price list; older formats keep only totals.
-    UsageHistory = 5,
     /// Shards archive their changes, and a restore can rewind a database; older formats do neither.
     Archive = 5,
-    /// Databases have a mode, which shards enforce with a fence; in older formats every database is open.
+    ///  have a mode, which shards enforce with a fence; in older formats every database is open.
     Modes = 5,
     /// A database can follow a Redis; older formats reject the change.
     LiveMigrations = 5,
@@ -162,12 +142,9 @@ features! {
     SentinelProbes = 6,
     /// `redis.REDIS_VERSION` in scripts is 8.8.0; in older formats it is 7.4.0.
     ScriptVersion = 6,
-    /// Databases, timelines and the branches of a log have random ids, which backups and segments carry; older formats
+    ///  timelines and the branches of a log have random ids, which backups and segments carry; older formats
     /// identify them by counters, which a recovery or a rollback of the disks can take back.
     Lineage = 6,
-    /// The destination of backups has a marker and is checked between jobs, and a job may copy only new databases; older
-    /// formats reject the marker.
-    DestinationMarkers = 6,
     /// The cluster runs backups and restores on request, a database can be created closed, and the token of an open
     /// database admits a writer; older formats reject the job and the writer, and create the database open.
     Jobs = 6,
@@ -192,8 +169,6 @@ features! {
     Search = 6,
     /// Bloom filters.
     BloomFilters = 6,
-    /// A process appends changes to its saved map; older formats write the whole map.
-    MapChanges = 6,
     /// A record can ask that its script or transaction runs as a trial; older formats ignore that.
     Trials = 6,
     /// Shards take part in transactions over several shards.
@@ -223,16 +198,12 @@ features! {
     PlainScaling = 7,
     /// The prepare of a pipeline runs its scripts; in older formats they need a program.
     PreparedScripts = 7,
-    /// A program scans a database in ranges, and its copies have one bound; in older formats it copies all matching keys.
-    BoundedPrograms = 7,
     /// A shard lists its prepared transactions outside the log.
     UnloggedPreparedList = 7,
     /// A blocking pop over shards finds its key by a read; in older formats it locks all its keys.
     PopsWithoutLocks = 7,
     /// A catalog may have more than 256 indexes, and a definition more options. Shards take the options of a query.
     LiveSearch = 7,
-    /// The cluster map holds settings.
-    ClusterSettings = 7,
     /// A change of an existing user can give it an earlier expiry; older formats ignore that.
     EarlierExpiry = 7,
     /// Routine events displace others only up to half of the history.
@@ -243,10 +214,6 @@ features! {
     RecentChanges = 7,
     /// A leader answers a write that changes nothing under its lease, and logs only the reply.
     EarlyReplies = 7,
-    /// Entries and snapshots are compressed between regions, and snapshot files name the databases of their bytes.
-    Compression = 7,
-    /// The map remembers the leader that a shard without a home has lost to another region.
-    FormerLeaders = 7,
 
     /// A replica whose log was cut at a start votes only if all voters answer; older formats take the cut for a torn write.
     ConfirmedTails = 8,
@@ -299,9 +266,9 @@ mod tests {
 
     /// Logs, snapshots and running nodes rely on these numbers.
     const PINNED: &[(u32, &[Feature])] = &[
-        (2, &[Lanes, SessionTombstones, ScriptWork, ScriptMemoryUsage, NodeStates, TwoVoters]),
-        (3, &[Databases, IdempotencyKeys]),
-        (4, &[Placements, SlotMoves, SlotHolds, Arrays, Listeners, Lenience, ProxyCommands]),
+        (2, &[Lanes, SessionTombstones, ScriptWork, ScriptMemoryUsage, TwoVoters]),
+        (3, &[IdempotencyKeys]),
+        (4, &[Placements, Arrays, Lenience, ProxyCommands]),
         (
             5,
             &[
@@ -311,7 +278,6 @@ mod tests {
                 DeterministicReadScripts,
                 NoIntrospectionInLog,
                 NoPartialViewsInScripts,
-                UnloggedReadTransactions,
                 ChunkedValues,
                 SlotOwnership,
                 LayoutIndependence,
@@ -323,10 +289,7 @@ mod tests {
                 IdempotencyQuota,
                 NoLocalCommandsOnce,
                 RecordedSegments,
-                Encryption,
                 AccessRules,
-                SecretFingerprints,
-                UsageHistory,
                 Archive,
                 Modes,
                 LiveMigrations,
@@ -351,7 +314,6 @@ mod tests {
                 SentinelProbes,
                 ScriptVersion,
                 Lineage,
-                DestinationMarkers,
                 Jobs,
                 MeteredData,
                 Journal,
@@ -362,7 +324,6 @@ mod tests {
                 StaleSurvivors,
                 Search,
                 BloomFilters,
-                MapChanges,
                 Trials,
                 Transactions,
                 ScriptBounds,
@@ -381,18 +342,14 @@ mod tests {
                 StreamedMoves,
                 PlainScaling,
                 PreparedScripts,
-                BoundedPrograms,
                 UnloggedPreparedList,
                 PopsWithoutLocks,
                 LiveSearch,
-                ClusterSettings,
                 EarlierExpiry,
                 RoutineEvents,
                 QuotaErrors,
                 RecentChanges,
                 EarlyReplies,
-                Compression,
-                FormerLeaders,
             ],
         ),
         (

@@ -70,7 +70,9 @@ impl<K: PartialEq, V: PartialEq> PartialEq for Level<K, V> {
             // The oldest class wins, so that any number of equal lists end in the same one.
             let oldest = classes.into_iter().filter(|class| *class != NO_CLASS).min();
             let class = oldest.unwrap_or_else(|| NEXT_CLASS.fetch_add(1, Relaxed));
-            both.iter().for_each(|entries| entries.class.store(class, Relaxed));
+            for entries in both.iter() {
+                entries.class.store(class, Relaxed);
+            }
         }
         is_equal
     }

@@ -306,7 +306,7 @@ fn stream(JsonlStream { entries, state }: JsonlStream) -> Result<Plain, String> 
     for (text, fields) in entries {
         let id =
             text.split_once('-').and_then(|(ms, sequence)| Some((ms.parse().ok()?, sequence.parse().ok()?)));
-        let id = id.filter(|_| !fields.is_empty() && fields.len().is_multiple_of(2));
+        let id = if !fields.is_empty() && fields.len().is_multiple_of(2) { id } else { None };
         let id = id.ok_or_else(|| {
             format!("the entry {text:?} needs an id such as 1-0, and fields with their values")
         })?;

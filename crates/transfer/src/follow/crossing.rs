@@ -221,7 +221,7 @@ impl Crossings {
         let is_own_log = self.log.replication_id == *replication_id;
         for queued in self.queue.drain(..count) {
             if queued.is_crossing() {
-                let effects = self.log.effects.get(&queued.offset).filter(|_| is_own_log);
+                let effects = if is_own_log { self.log.effects.get(&queued.offset) } else { None };
                 writer.push_effects(effects.ok_or(FollowError::NeedsCopy)?, queued.offset)?;
             } else {
                 writer.push(&queued.words(), queued.offset)?;
@@ -259,7 +259,8 @@ impl Crossings {
             let origins = std::array::from_fn(|db_index| Some(db_index as u8));
             let mut run = BatchRun { mirror: &mut self.mirror, keys, origins };
             let is_loaded = run.load(names, shorter.map_or(usize::MAX, |_| LOAD_BYTES_MAX))?;
-            match shorter.filter(|_| !is_loaded) {
+            let shorter = if is_loaded { None } else { shorter };
+            match shorter {
                 Some(shorter) => (count, self.batch_max) = (shorter, shorter),
                 None => return run.all(batch),
             }

@@ -47,9 +47,11 @@ impl SourceState {
                     "it is a replica without a link to its master, so its data may be old or absent: import from the master, or send it REPLICAOF NO ONE",
                 ));
             }
-            state.run_ids.extend(
-                info_field(&text, "run_id").filter(|_| !source.is_meridian()).map(|id| (node, id.to_owned())),
-            );
+            state.run_ids.extend(if source.is_meridian() {
+                None
+            } else {
+                info_field(&text, "run_id").map(|id| (node, id.to_owned()))
+            });
             let counts =
                 super::scan::key_counts(&text).filter(|count| only.is_none_or(|only| only == count.db));
             state.lasting_keys += counts.map(|count| count.keys.saturating_sub(count.expiring)).sum::<u64>();
@@ -131,7 +133,7 @@ pub(super) fn check_distinct(
     into: u64,
     replace: bool,
 ) -> Result<(), TransferError> {
-    let run_id = source.field("run_id").filter(|_| !source.is_meridian());
+    let run_id = if source.is_meridian() { None } else { source.field("run_id") };
     let is_same = if run_id.is_some()
         && (run_id == target.field("run_id") || !source.slots.is_empty() && source.slots == target.slots)
     {

@@ -113,12 +113,16 @@ pub fn commands(key: &[u8], value: &Plain, piece: usize) -> Vec<Vec<Vec<u8>>> {
 
 fn json(commands: &mut Vec<Words>, key: &[u8], path: &str, document: &PlainJson, piece: usize) {
     let text = document.text();
-    if let Some(members) = document.members().filter(|_| text.len() > piece) {
+    if let Some(members) = document.members()
+        && text.len() > piece
+    {
         commands.push(words!["JSON.SET", key, path, "{}"]);
         for (name, member) in members {
             json(commands, key, &format!("{path}[{}]", serde_json::Value::from(name)), &member, piece);
         }
-    } else if let Some(elements) = document.elements().filter(|_| text.len() > piece) {
+    } else if let Some(elements) = document.elements()
+        && text.len() > piece
+    {
         commands.push(words!["JSON.SET", key, path, "[]"]);
         let mut large = Vec::new();
         let small = elements.enumerate().map(|(index, element)| match element.text() {

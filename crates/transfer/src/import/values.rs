@@ -415,9 +415,10 @@ impl PagedValue {
             PagedValue::TextParts(mut read) => {
                 let part = bytes_of(page)?;
                 read.extend_from_slice(part);
-                match part.len() < page_elements * TEXT_ELEMENT_BYTES {
-                    true => PagedValue::done(read.is_empty(), Plain::Text(read)),
-                    false => PagedValue::TextParts(read),
+                if part.len() < page_elements * TEXT_ELEMENT_BYTES {
+                    PagedValue::done(read.is_empty(), Plain::Text(read))
+                } else {
+                    PagedValue::TextParts(read)
                 }
             }
             PagedValue::Json => PagedValue::done(false, Plain::Json(PlainJson::parse(bytes_of(page)?)?)),
@@ -494,28 +495,25 @@ impl PagedValue {
         Some(match self {
             PagedValue::Set { mut members, .. } => {
                 members.extend(found);
-                match is_last {
-                    true => {
-                        let times =
-                            if reader.has_member_expiry { Vec::new() } else { vec![-1; members.len()] };
-                        PagedValue::expiring(
-                            members.into_iter().map(|member| (member, Vec::new())).collect(),
-                            times,
-                            true,
-                        )
-                    }
-                    false => PagedValue::Set { cursor, members },
+                if is_last {
+                    let times = if reader.has_member_expiry { Vec::new() } else { vec![-1; members.len()] };
+                    PagedValue::expiring(
+                        members.into_iter().map(|member| (member, Vec::new())).collect(),
+                        times,
+                        true,
+                    )
+                } else {
+                    PagedValue::Set { cursor, members }
                 }
             }
             PagedValue::SortedSet { mut members, .. } => {
                 while let Some(member) = found.next() {
                     members.insert(member, std::str::from_utf8(&found.next()?).ok()?.parse().ok()?);
                 }
-                match is_last {
-                    true => {
-                        PagedValue::done(members.is_empty(), Plain::SortedSet(members.into_iter().collect()))
-                    }
-                    false => PagedValue::SortedSet { cursor, members },
+                if is_last {
+                    PagedValue::done(members.is_empty(), Plain::SortedSet(members.into_iter().collect()))
+                } else {
+                    PagedValue::SortedSet { cursor, members }
                 }
             }
             PagedValue::Hash { mut fields, .. } => {
@@ -523,9 +521,10 @@ impl PagedValue {
                     fields.insert(name, found.next()?);
                 }
                 let times = if reader.has_field_expiry { Vec::new() } else { vec![-1; fields.len()] };
-                match is_last {
-                    true => PagedValue::expiring(fields.into_iter().collect(), times, false),
-                    false => PagedValue::Hash { cursor, fields },
+                if is_last {
+                    PagedValue::expiring(fields.into_iter().collect(), times, false)
+                } else {
+                    PagedValue::Hash { cursor, fields }
                 }
             }
             _ => return None,
@@ -541,9 +540,10 @@ impl PagedValue {
         let fields: Vec<_> =
             fields.map(|((name, value), time)| (name, value, u64::try_from(time).ok())).collect();
         let is_empty = fields.is_empty();
-        let value = match is_set {
-            true => Plain::set_of(fields.into_iter().map(|(member, _, expiry)| (member, expiry)).collect()),
-            false => Plain::Hash(fields),
+        let value = if is_set {
+            Plain::set_of(fields.into_iter().map(|(member, _, expiry)| (member, expiry)).collect())
+        } else {
+            Plain::Hash(fields)
         };
         PagedValue::done(is_empty, value)
     }

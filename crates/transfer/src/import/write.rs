@@ -88,7 +88,7 @@ impl ImportWriter {
             let value = if self.sends_as_is(&key.payload) { None } else { Plain::of_payload(&key.payload) };
             let plain = value.as_ref().map(|value| value.payload(self.dialect));
             let payload = plain.as_ref().unwrap_or(&key.payload);
-            let value = value.filter(|_| payload.len() > RESTORE_BYTES_MAX).map(Box::new);
+            let value = if payload.len() > RESTORE_BYTES_MAX { value.map(Box::new) } else { None };
             if value.is_none() {
                 let at = key.expires_at.unwrap_or(0).format_into(&mut digits);
                 let words: [&[u8]; 6] =

@@ -16,7 +16,7 @@ const FIRST_SEEDS: u32 = 40_000;
 
 /// The state of the check of one version.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct StepResults {
     /// The hash of the product's sources, in hexadecimal.
     sources: String,
     build_seconds: u64,
@@ -34,11 +34,11 @@ struct StepResult {
     seed: u32,
 }
 
-impl Record {
+impl StepResults {
     /// An empty record if there is no file.
-    pub(super) fn read(path: &Path) -> Result<Record> {
+    pub(super) fn read(path: &Path) -> Result<StepResults> {
         match fs::read(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Record::default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(StepResults::default()),
             read => serde_json::from_slice(&read?)
                 .with_context(|| format!("{} is damaged: use --restart", path.display())),
         }
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     /// Runs a check of three steps with these sources, and returns the steps that ran.
-    fn check(record: &mut Record, sources: &str, failing: &str) -> Vec<&'static str> {
+    fn check(record: &mut StepResults, sources: &str, failing: &str) -> Vec<&'static str> {
         record.change_sources(sources.repeat(8), &["tier".to_owned()]);
         let mut ran = Vec::new();
         let outcome = ["tier", "simulation", "fuzz"].into_iter().try_for_each(|name| {
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_corrected_test_repeats_only_the_failed_step() {
-        let record = &mut Record::default();
+        let record = &mut StepResults::default();
         assert_eq!(check(record, "a", "simulation"), ["tier", "simulation"]);
         assert_eq!(check(record, "a", ""), ["simulation", "fuzz"]);
         assert_eq!(check(record, "a", ""), [""; 0]);
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_fix_repeats_the_full_tier_and_the_failed_step_and_another_change_everything() {
-        let record = &mut Record::default();
+        let record = &mut StepResults::default();
         check(record, "a", "fuzz");
         assert_eq!(check(record, "b", "tier"), ["tier"]);
         assert_eq!(check(record, "c", ""), ["tier", "fuzz"]);
@@ -151,7 +151,7 @@ mod tests {
     fn a_failed_seed_is_tried_again_after_a_fix() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("record.json");
-        let mut record = Record::read(&path).unwrap();
+        let mut record = StepResults::read(&path).unwrap();
         record.change_sources("00000007".to_owned(), &[]);
         let fails_later = |seed: &mut u32| {
             *seed += 8;
@@ -159,7 +159,7 @@ mod tests {
         };
         record.run("simulation", fails_later).expect_err("it fails");
         record.write(&path).unwrap();
-        let mut record = Record::read(&path).unwrap();
+        let mut record = StepResults::read(&path).unwrap();
         record.change_sources("00000100".to_owned(), &[]);
         let begins_there = |seed: &mut u32| {
             ensure!(*seed == 15, "{seed}");

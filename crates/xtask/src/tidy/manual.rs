@@ -66,7 +66,7 @@ pub(super) fn check_links(
     findings: &mut Vec<Finding>,
 ) {
     let is_page = path.extension().is_some_and(|ending| ending == "md");
-    let base = path.parent().filter(|_| is_page).unwrap_or(Path::new(""));
+    let base = if is_page { path.parent().unwrap_or(Path::new("")) } else { Path::new("") };
     for (target, line) in targets(is_page, content) {
         let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
         let found =

@@ -22,20 +22,23 @@ pub(super) fn check(
     let mut is_in_block = false;
     for (index, line) in content.lines().enumerate() {
         is_in_block ^= line.trim_start().starts_with("```");
-        for span in line.split('`').skip(1).step_by(2).filter(|_| !is_in_block) {
-            let named = span.strip_prefix('/').filter(|rest| rest.starts_with("proto/")).unwrap_or(span);
-            if !is_source_path(named, &bases, exists) {
-                continue;
-            }
-            let in_crate =
-                named.split_once('/').map(|(name, rest)| format!("crates/{name}/src/{rest}").into());
-            let mut candidates = bases.iter().chain(&siblings).map(|base| base.join(named)).chain(in_crate);
-            let is_there = |path: &PathBuf| {
-                exists(path) || path.extension().is_none() && exists(&path.with_extension("rs"))
-            };
-            match candidates.find(is_there) {
-                Some(found) => siblings.extend(found.parent().map(Path::to_owned)),
-                None => findings.push(Finding::new(readme, index + 1, format!("there is no `{span}`"))),
+        if !is_in_block {
+            for span in line.split('`').skip(1).step_by(2) {
+                let named = span.strip_prefix('/').filter(|rest| rest.starts_with("proto/")).unwrap_or(span);
+                if !is_source_path(named, &bases, exists) {
+                    continue;
+                }
+                let in_crate =
+                    named.split_once('/').map(|(name, rest)| format!("crates/{name}/src/{rest}").into());
+                let mut candidates =
+                    bases.iter().chain(&siblings).map(|base| base.join(named)).chain(in_crate);
+                let is_there = |path: &PathBuf| {
+                    exists(path) || path.extension().is_none() && exists(&path.with_extension("rs"))
+                };
+                match candidates.find(is_there) {
+                    Some(found) => siblings.extend(found.parent().map(Path::to_owned)),
+                    None => findings.push(Finding::new(readme, index + 1, format!("there is no `{span}`"))),
+                }
             }
         }
     }

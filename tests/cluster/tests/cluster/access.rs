@@ -28,9 +28,10 @@ fn run(
     }]);
     let address = cluster.nodes()[0].listen().to_string();
     let output = cluster.command(&[arguments, &["--address", &address]].concat())?;
-    Ok(match output.status.success() {
-        true => Ok(String::from_utf8(output.stdout)?),
-        false => Err(String::from_utf8(output.stderr)?),
+    Ok(if output.status.success() {
+        Ok(String::from_utf8(output.stdout)?)
+    } else {
+        Err(String::from_utf8(output.stderr)?)
     })
 }
 

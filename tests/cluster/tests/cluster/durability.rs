@@ -28,7 +28,9 @@ fn lower(cluster: &Cluster) -> Result<()> {
 }
 
 fn restart(cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
-    nodes.iter().for_each(|node| cluster.node(*node).kill());
+    for node in nodes.iter() {
+        cluster.node(*node).kill();
+    }
     nodes.iter().try_for_each(|node| cluster.start_node(*node))
 }
 
@@ -114,7 +116,9 @@ fn a_crashed_majority_returns_with_a_prefix_and_the_survivor_and_a_redis_replica
         slow.set(Duration::from_secs(2))?;
         let lost = client.call(&["INCRBY", "count", "100"])?;
         cluster.node(leader).pause()?;
-        others.iter().for_each(|node| cluster.node(*node).kill());
+        for node in others.iter() {
+            cluster.node(*node).kill();
+        }
         slow.set(Duration::ZERO)?;
         others.iter().try_for_each(|node| cluster.start_node(*node))?;
         let resumed = increment(cluster, others[0])?;
@@ -189,7 +193,9 @@ fn a_survivor_that_has_crashed_too_serves_after_recover() {
             |node: usize| Some(status.node(&cluster.nodes()[node].listen().to_string())?.0.to_string());
         let id = lost.into_iter().filter_map(id_of).collect::<Vec<_>>().join(",");
         cluster.client(leader)?.pipeline(&[vec!["INCR", "count"], vec!["WAIT", "2", "0"]])?;
-        lost.iter().for_each(|node| cluster.node(*node).kill());
+        for node in lost.iter() {
+            cluster.node(*node).kill();
+        }
         restart(cluster, &[survivor])?;
         let (code, plan) = within(WITHIN, "the restarted node's answer", || {
             let planned = ask(cluster, survivor, &format!("recover --lost {id}")).ok();

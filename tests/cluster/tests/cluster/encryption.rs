@@ -88,10 +88,7 @@ fn files(folder: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     let mut all = BTreeMap::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
-        match path.is_dir() {
-            true => all.extend(files(&path)?),
-            false => all.extend([(path.clone(), fs::read(path)?)]),
-        }
+        if path.is_dir() { all.extend(files(&path)?) } else { all.extend([(path.clone(), fs::read(path)?)]) }
     }
     Ok(all)
 }

@@ -101,7 +101,9 @@ fn round(machines: &mut Machines, workloads: &[Box<dyn Workload>], seed: u64) ->
             }));
         }
         let go_on = || {
-            steps.iter().for_each(|count| count.store(0, Relaxed));
+            for count in steps.iter() {
+                count.store(0, Relaxed);
+            }
             workloads.iter().zip(&steps).try_for_each(|(workload, count)| {
                 until(WITHIN, workload.name(), || {
                     workload.pace() * count.load(Relaxed) >= PHASE

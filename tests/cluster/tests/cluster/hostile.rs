@@ -54,9 +54,10 @@ impl Attacker {
         let over_http = self.random.random_bool(0.3);
         let mut generator = Generator { random: &mut self.random };
         let (calls, is_atomic) = if refills { (calls::victims(), false) } else { generator.round() };
-        let (address, request) = match over_http {
-            true => (node.http_listen(), http_request(application, &calls, is_atomic)),
-            false => (node.client_listen(), resp_request(application, &calls, is_atomic)),
+        let (address, request) = if over_http {
+            (node.http_listen(), http_request(application, &calls, is_atomic))
+        } else {
+            (node.client_listen(), resp_request(application, &calls, is_atomic))
         };
         let answer = exchange(address, &request)?;
         let names = || calls.iter().map(|call| &call[0]).take(20).collect::<Vec<_>>();
@@ -74,7 +75,9 @@ fn resp_request(application: &Application, calls: &[Call], is_atomic: bool) -> V
     let mut request = Vec::new();
     let mut add = |words: &[&str]| {
         request.extend(format!("*{}\r\n", words.len()).bytes());
-        words.iter().for_each(|word| request.extend(format!("${}\r\n{word}\r\n", word.len()).bytes()));
+        for word in words.iter() {
+            request.extend(format!("${}\r\n{word}\r\n", word.len()).bytes());
+        }
     };
     add(&["AUTH", &application.name, &application.password]);
     if is_atomic {

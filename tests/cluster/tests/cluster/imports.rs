@@ -94,7 +94,8 @@ fn value(client: &mut Client, key: &str) -> Result<Vec<String>> {
         let reply = client.call(words)?;
         let parts = reply.as_array().unwrap_or(std::slice::from_ref(&reply));
         // Servers print scores with different digits.
-        let score = |part: &Value| part.as_str()?.parse::<f64>().ok().filter(|_| words[0] == "ZRANGE");
+        let score =
+            |part: &Value| if words[0] == "ZRANGE" { part.as_str()?.parse::<f64>().ok() } else { None };
         value.extend(
             parts
                 .iter()

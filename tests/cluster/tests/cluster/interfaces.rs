@@ -32,7 +32,7 @@ const REQUESTS: [(&str, &str, &str); 8] = [
     ("DELETE", "/v1/databases/api", ""),
 ];
 /// The fields whose removal the changelog announces.
-const REMOVED: [&str; 1] = [".later_writes"];
+const REMOVED: [&str; 3] = [".later_writes", "[].evicted", "[].evicted: number"];
 
 #[derive(Default)]
 struct Observations(BTreeSet<String>);
@@ -114,8 +114,11 @@ impl Observations {
             .into_iter()
             .try_for_each(|path| self.request(&mut connect()?, ("GET", path, "")))?;
         for line in connect()?.get("/metrics")?.body.lines().filter(|line| !line.starts_with("# HELP")) {
-            let series =
-                line.rsplit_once(' ').filter(|_| !line.starts_with('#')).map_or(line, |(series, _)| series);
+            let series = if !line.starts_with('#') {
+                line.rsplit_once(' ').map_or(line, |(series, _)| series)
+            } else {
+                line
+            };
             self.0.insert(series.split('"').step_by(2).collect());
         }
         Ok(())

@@ -131,9 +131,10 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) -> Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());
-        match entry.file_type()?.is_dir() {
-            true => copy_directory(&entry.path(), &target)?,
-            false => fs::copy(entry.path(), target).map(|_| ())?,
+        if entry.file_type()?.is_dir() {
+            copy_directory(&entry.path(), &target)?
+        } else {
+            fs::copy(entry.path(), target).map(|_| ())?
         }
     }
     Ok(())

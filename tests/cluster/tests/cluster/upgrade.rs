@@ -1,5 +1,6 @@
 //! From the previous release to this version, as `docs/guide/upgrade.md` says: one node after the other, while clients write.
 
+mod administration;
 mod older;
 mod slot_moves;
 

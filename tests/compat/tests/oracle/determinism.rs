@@ -98,7 +98,9 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
     let mut last_backup = Backup::empty();
     for at in 1..=ENTRIES {
         if at == UPGRADE_AT {
-            logs.iter_mut().for_each(|log| log.format = Format::NEWEST);
+            for log in logs.iter_mut() {
+                log.format = Format::NEWEST;
+            }
             logs[0].call_well_formed();
         }
         // No move begins before the upgrade, and a shard gets no commands before it has heard of the database.
@@ -113,9 +115,10 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
         if at.is_multiple_of(PER_BACKUP) && !mover.may_be_closed() {
             coordinator.finish(&mut logs);
             let backup = Backup::take(&mut logs, mover.owners);
-            match std::mem::take(&mut mover.needs_base) {
-                true => first_backup = backup.clone(),
-                false => last_backup.assert_leads_to(&backup, &logs, seed),
+            if std::mem::take(&mut mover.needs_base) {
+                first_backup = backup.clone()
+            } else {
+                last_backup.assert_leads_to(&backup, &logs, seed)
             }
             last_backup = backup;
         }

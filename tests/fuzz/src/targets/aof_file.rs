@@ -25,7 +25,9 @@ pub(crate) fn run(bytes: &[u8]) {
 
 fn commands(lines: &[&str]) -> Vec<u8> {
     let mut file = Vec::new();
-    lines.iter().for_each(|line| write_command(&mut file, samples::words(line).into_iter()));
+    for line in lines.iter() {
+        write_command(&mut file, samples::words(line).into_iter());
+    }
     file
 }
 

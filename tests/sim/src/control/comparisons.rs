@@ -40,7 +40,10 @@ pub(super) async fn verify(world: &World) -> Result<(), Violation> {
 /// Describes the check that a shard's leader still owes.
 fn outstanding(world: &World, shard: &Shard) -> Option<String> {
     let status = shard.group().status();
-    let leader = status.leader.filter(|_| shard.group().can_propose())?;
+    if !shard.group().can_propose() {
+        return None;
+    }
+    let leader = status.leader?;
     let followers =
         status.silent_for.iter().filter(|(node, silence)| **node != leader && **silence < SILENCE_MAX);
     let mut replicas: Vec<NodeId> = followers.map(|(node, _)| *node).collect();

@@ -125,7 +125,9 @@ async fn restarts_cause_no_election(world: &World) -> Result<(), Violation> {
 
 async fn leaders_stay_while_all_disks_are_full(world: &World) -> Result<(), Violation> {
     sleep(SETTLING_TIME).await;
-    HOSTS.iter().for_each(|host| world.request(Action::FillDisk(*host, true)));
+    for host in HOSTS.iter() {
+        world.request(Action::FillDisk(*host, true));
+    }
     sleep(SETTLING_TIME).await;
     let before = leaders(world);
     let acknowledged = world.acknowledged.lock().len();
@@ -134,7 +136,9 @@ async fn leaders_stay_while_all_disks_are_full(world: &World) -> Result<(), Viol
     check("full disks refuse writes", world.acknowledged.lock().len() == acknowledged, String::new())?;
     let stays = before == after && after.len() == SHARDS as usize + 1;
     check("leaders stay while all disks are full", stays, format!("{before:?}, then {after:?}"))?;
-    HOSTS.iter().for_each(|host| world.request(Action::FillDisk(*host, false)));
+    for host in HOSTS.iter() {
+        world.request(Action::FillDisk(*host, false));
+    }
     Ok(())
 }
 

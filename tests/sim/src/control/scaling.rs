@@ -56,7 +56,8 @@ fn reshard(draw: &mut Draw, map: &ClusterMap) -> Kind {
         });
     };
     let (run, from) = *draw.pick(database.slots.ranges());
-    let other = database.slots.shards().into_iter().find(|shard| *shard != from).filter(|_| draw.percent(60));
+    let found = database.slots.shards().into_iter().find(|shard| *shard != from);
+    let other = if found.is_some() && draw.percent(60) { found } else { None };
     Kind::DecideScaling(meta::ScalingDecision {
         action: if other.is_some() { ScalingAction::MergeShards } else { ScalingAction::SplitShard }.into(),
         outcome: ScalingOutcome::Running.into(),

@@ -71,9 +71,10 @@ async fn a_database_whose_first_segment_is_lost_or_damaged_is_not_passed_over() 
         world.next_second().await;
         let (_, first) = world.segments(0).await.pop().unwrap();
         count(&mut world, 1).await;
-        match is_damaged {
-            true => drop(world.bucket.put(&first, vec![0; 100].into()).await.unwrap()),
-            false => world.bucket.delete(&first).await.unwrap(),
+        if is_damaged {
+            drop(world.bucket.put(&first, vec![0; 100].into()).await.unwrap())
+        } else {
+            world.bucket.delete(&first).await.unwrap()
         }
         let finder = PointFinder::new(&world.store, world.store.list().await.unwrap());
         let databases = finder.contents(None).await.unwrap().databases;

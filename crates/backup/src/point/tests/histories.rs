@@ -18,8 +18,10 @@ async fn twins(has_branches: bool) -> [World; 2] {
         world.next_second().await;
     }
     worlds[1].time_ms += 10_000;
-    for shard in worlds[1].shards.iter_mut().filter(|_| has_branches) {
-        shard.lineage.branches.push(Branch { first: shard.engine.index() + 1, id: 2 });
+    if has_branches {
+        for shard in worlds[1].shards.iter_mut() {
+            shard.lineage.branches.push(Branch { first: shard.engine.index() + 1, id: 2 });
+        }
     }
     worlds
 }

@@ -126,7 +126,7 @@ impl World {
                 noted.lock().push(note.to_owned());
             }
         });
-        let keys = MasterKeys::parse("a".repeat(64).as_bytes()).ok().filter(|_| is_encrypted);
+        let keys = if is_encrypted { MasterKeys::parse("a".repeat(64).as_bytes()).ok() } else { None };
         let key = keys.as_ref().map(|keys| keys.current().to_string());
         let open = move || {
             BackupStore::in_bucket(
@@ -333,7 +333,9 @@ impl World {
                 );
             }
             engine.end_copy(self.copies);
-            libraries.extend(export.libraries.iter().filter(|_| at == 0).cloned().map(Bytes::from));
+            if at == 0 {
+                libraries.extend(export.libraries.iter().cloned().map(Bytes::from));
+            }
             shards.push(SavedShard {
                 shard: SHARDS[at].0,
                 index: engine.index(),

@@ -4,6 +4,7 @@ use meridian_command::{
     Args, EngineCommand, ReplyError, ReplyWriter,
     number::{parse_i64, parse_u64_as_c},
 };
+use meridian_topology::Feature;
 
 use super::{REPLIES_MAX, array, reply_item};
 use crate::{
@@ -86,14 +87,14 @@ pub(crate) fn arlastitems(reader: &Reader<'_>, args: Args<'_>, reply: &mut Reply
         reply.array(0);
         return Ok(());
     };
-    let count = count.min(if reply.is_legacy() { array.len() } else { array.count() });
+    let count = count.min(if reply.format().has(Feature::Redis88) { array.count() } else { array.len() });
     if count > array.count() && count > REPLIES_MAX {
         return Err(ReplyError::ARRAY_COUNT_TOO_LARGE);
     }
     reply.array(usize::try_from(count).unwrap_or(usize::MAX));
     for step in 0..count {
         let back = if newest_first { step } else { count - 1 - step };
-        reply_item(array.get(array.index_before_newest(back, reply.is_legacy())), reply);
+        reply_item(array.get(array.index_before_newest(back, reply.format())), reply);
     }
     Ok(())
 }

@@ -53,7 +53,9 @@ pub(crate) fn arscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
     let elements = array.into_iter().flat_map(|array| between(array, start, end));
     let elements: Vec<_> = elements.take(limit).collect();
     reply.array(elements.len());
-    elements.into_iter().for_each(|(index, item)| reply_pair(index, item, reply));
+    for (index, item) in elements.into_iter() {
+        reply_pair(index, item, reply);
+    }
     Ok(())
 }
 

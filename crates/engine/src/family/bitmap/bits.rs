@@ -164,7 +164,9 @@ fn one_by_one<'a>(
         }
     }
     if operation == BitOperation::Not {
-        result.iter_mut().for_each(|byte| *byte = !*byte);
+        for byte in result.iter_mut() {
+            *byte = !*byte;
+        }
     }
     result
 }

@@ -32,7 +32,7 @@ pub(crate) fn bitcount(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     // Unlike in BITPOS, a reversed range of negative positions is empty even if both are clamped to the start of the
     // string.
     let backwards = start < 0 && end < 0 && start > end;
-    let range = unit.range(start, end, string.len()).filter(|_| !backwards);
+    let range = if backwards { None } else { unit.range(start, end, string.len()) };
     reply.integer(range.map_or(0, |(first, last)| bits::count(string, first, last)) as i64);
     Ok(())
 }
@@ -95,8 +95,9 @@ pub(crate) fn bitrangeintarray(reader: &Reader<'_>, args: Args<'_>, reply: &mut 
     let string = reader.string(&args[0])?.unwrap_or_default();
     let backwards = start < 0 && end < 0 && start > end;
     let mut offsets = Vec::new();
-    if let Some((mut first, mut last)) =
-        unit.range(start, end, string.len()).filter(|_| !backwards && limit > 0)
+    if let Some((mut first, mut last)) = unit.range(start, end, string.len())
+        && !backwards
+        && limit > 0
     {
         while first <= last
             && let Some(offset) = bits::find(string, value, first, last)
@@ -112,6 +113,8 @@ pub(crate) fn bitrangeintarray(reader: &Reader<'_>, args: Args<'_>, reply: &mut 
         }
     }
     reply.array(offsets.len());
-    offsets.into_iter().for_each(|offset| reply.unsigned(offset));
+    for offset in offsets.into_iter() {
+        reply.unsigned(offset);
+    }
     Ok(())
 }

@@ -1,7 +1,6 @@
 //! Normalizes the options of commands on fields or members, which since Redis 8.4 may come before or after `FIELDS` or `MEMBERS`.
 //!
-//! The options are validated and moved before that keyword. Handlers therefore parse a single order, the one that log
-//! entries before format 5 use.
+//! The options are validated and moved before that keyword. Handlers therefore parse a single order.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_topology::{Feature, Format};
@@ -21,7 +20,7 @@ pub(crate) fn in_order<'a>(
     format: Format,
     reply: &ReplyWriter<'_>,
 ) -> Result<Vec<&'a [u8]>, ReplyError> {
-    if reply.is_legacy() {
+    if !reply.format().has(Feature::Redis88) {
         return Ok(args.as_slice().to_vec());
     }
     let gets = command == EngineCommand::Hgetex;

@@ -7,7 +7,7 @@ use super::piece::record_piece;
 use crate::{
     effect::EventClass,
     family::{Outcome, integer},
-    keyspace::{Reader, Record, Writer},
+    keyspace::{Reader, StoredKey, Writer},
     rdb::{self, Corrupt, NotRestored},
 };
 
@@ -75,7 +75,7 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     integer(&args[1])?;
     let ttl = parse_u64(&args[1]).ok_or(ReplyError::RESTORE_TTL)?;
     let plain = read(writer, &args[2])?;
-    // The fence cannot tell: before format 6, such a payload is malformed.
+    // The fence cannot tell: an entry without Bloom filters takes such a payload for malformed.
     if let rdb::Plain::Bloom(_) = plain
         && writer.fence().is_open()
         && let Some(server) = writer.fence().restriction.filter(|server| !server.has_bloom)
@@ -96,11 +96,12 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     };
     let replaced = options.replace && writer.exists(key);
     let due = expiry.is_some_and(|at_ms| at_ms <= expired_ms);
-    match value.filter(|_| !due) {
+    let value = if due { None } else { value };
+    match value {
         Some(value) => {
             // The payload's size is already charged, but a compressed payload expands to more data.
             writer.meter().grow(value.as_ref().whole_amount().bytes.saturating_sub(args[2].len()))?;
-            let record = Record::new(key.bytes, value, expiry);
+            let record = StoredKey::new(key.bytes, value, expiry);
             let before = writer.replaced(key);
             writer.put(key, record);
             writer.set_use(key, options.idle_s, options.frequency);
@@ -157,7 +158,7 @@ pub(crate) fn restore_piece(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut
         return Err(ReplyError::NO_SUCH_KEY);
     } else {
         match rdb::restored(piece, writer.expired_ms(), writer.settings()) {
-            Ok(value) => writer.put(key, Record::new(key.bytes, value, None)),
+            Ok(value) => writer.put(key, StoredKey::new(key.bytes, value, None)),
             Err(NotRestored::Gone) => {}
             Err(NotRestored::Corrupt) => return Err(ReplyError::PAYLOAD),
         }

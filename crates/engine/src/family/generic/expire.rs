@@ -5,7 +5,7 @@ use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 use crate::{
     effect::EventClass,
     family::{Outcome, integer},
-    keyspace::{Reader, Record, Writer},
+    keyspace::{Reader, StoredKey, Writer},
 };
 
 /// The unit of a command's time value, and whether it is relative to the current time.
@@ -86,7 +86,7 @@ fn set(
         integer(&args[1])?.checked_mul(measure.unit_ms).and_then(|ms| time.at_ms(ms, measure.relative));
     let at_ms = at_ms.ok_or_else(|| ReplyError::invalid_expire(command.spec()))?;
     let key = writer.key(&args[0]);
-    let old = writer.find(key).map(Record::expiry);
+    let old = writer.find(key).map(StoredKey::expiry);
     if !old.is_some_and(|old| conditions.hold(old, at_ms)) {
         reply.integer(0);
         return Ok(());
@@ -134,7 +134,7 @@ fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, measure
     /// The reply for a missing key. `NO_EXPIRY` is the reply for a key without an expiry.
     const ABSENT: i64 = -2;
     const NO_EXPIRY: i64 = -1;
-    reply.integer(match reader.look(&args[0]).map(Record::expiry) {
+    reply.integer(match reader.look(&args[0]).map(StoredKey::expiry) {
         None => ABSENT,
         Some(None) => NO_EXPIRY,
         Some(Some(at_ms)) => {

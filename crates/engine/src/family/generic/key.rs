@@ -6,7 +6,7 @@ use meridian_topology::Feature;
 use crate::{
     effect::EventClass,
     family::Outcome,
-    keyspace::{Reader, Record, Writer},
+    keyspace::{Reader, StoredKey, Writer},
     value::ValueRef,
 };
 
@@ -38,10 +38,15 @@ pub(crate) fn type_of(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrit
     Ok(())
 }
 
+/// Whether this reply's client knows JSON documents as `json`.
+pub(super) fn names_json(reply: &ReplyWriter<'_>) -> bool {
+    reply.is_lenient() && reply.format().has(Feature::LenientJsonType)
+}
+
 /// Returns the type name that this reply's client expects: Upstash calls JSON documents `json`.
-pub(super) fn type_name(record: &Record, reply: &ReplyWriter<'_>) -> &'static str {
+pub(super) fn type_name(record: &StoredKey, reply: &ReplyWriter<'_>) -> &'static str {
     match record.value() {
-        ValueRef::Json(_) if reply.is_lenient() && reply.format().has(Feature::LenientJsonType) => "json",
+        ValueRef::Json(_) if names_json(reply) => "json",
         value => value.type_name(),
     }
 }

@@ -6,7 +6,7 @@ use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 use crate::{
     budget::{cost, tally},
     family::Outcome,
-    keyspace::{Reader, Record},
+    keyspace::{Reader, StoredKey},
     local::Local,
     value::ValueRef,
 };
@@ -23,7 +23,7 @@ pub(crate) fn usage(
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    measured(reader, args, reply, |record| size_of::<Record>() + record.heap_size().bytes(local))
+    measured(reader, args, reply, |record| size_of::<StoredKey>() + record.heap_size().bytes(local))
 }
 
 /// MEMORY USAGE in scripts: estimates the size from the key's data alone, so that all replicas give the same reply.
@@ -50,7 +50,7 @@ fn measured(
     reader: &Reader<'_>,
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
-    measure: impl FnOnce(&Record) -> usize,
+    measure: impl FnOnce(&StoredKey) -> usize,
 ) -> Outcome {
     let mut options = args.from(1).as_slice();
     while let [option, count, rest @ ..] = options

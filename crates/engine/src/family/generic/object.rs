@@ -7,7 +7,7 @@ use meridian_command::{Args, ReplyError, ReplyWriter, settings::eviction::Order}
 
 use crate::{
     family::Outcome,
-    keyspace::{Reader, Record},
+    keyspace::{Reader, StoredKey},
     local::Local,
     value::ValueRef,
 };
@@ -22,7 +22,7 @@ pub(crate) fn encoding(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn refcount(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    match reader.peek(&args[0]).map(Record::value) {
+    match reader.peek(&args[0]).map(StoredKey::value) {
         None => reply.null(),
         Some(value) => {
             reply.integer(if shares(reader) && is_shared(value) { i64::from(i32::MAX) } else { 1 });

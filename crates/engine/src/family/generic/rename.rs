@@ -71,7 +71,7 @@ pub(crate) fn copy(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     writer.tell_if_missing(from);
     let copied = writer.find(from).map(|record| record.copied(to.bytes));
     writer.select(target);
-    let copied = copied.filter(|_| replace || !writer.exists(to));
+    let copied = if copied.is_some() && (replace || !writer.exists(to)) { copied } else { None };
     let done = copied.is_some();
     if let Some(record) = copied {
         let replaced = writer.replaced(to);

@@ -6,11 +6,11 @@
 //! together. At the end of a range, the cursor points to the start of the next slot, or is 0 after the last slot.
 
 use meridian_command::{Args, CURSOR_HASH_BITS, ReplyError, ReplyWriter};
-use meridian_topology::{Feature, SLOT_COUNT, Slot};
+use meridian_topology::{SLOT_COUNT, Slot};
 
 use crate::{
     family::{Outcome, integer},
-    keyspace::{Reader, Record},
+    keyspace::{Reader, StoredKey},
 };
 
 /// The default COUNT: the number of keys to examine per call.
@@ -53,7 +53,7 @@ impl<'a> KeyScanOptions<'a> {
         Ok(options)
     }
 
-    fn admit(&self, reader: &Reader<'_>, record: &Record) -> Result<bool, ReplyError> {
+    fn admit(&self, reader: &Reader<'_>, record: &StoredKey) -> Result<bool, ReplyError> {
         let is_type = |name: &[u8]| record.value().type_name().as_bytes().eq_ignore_ascii_case(name);
         let matches = self.pattern.map(|pattern| reader.meter().glob(pattern, record.key(), false));
         Ok(matches.transpose()?.unwrap_or(true) && self.type_name.is_none_or(is_type))
@@ -65,8 +65,7 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     let last = u16::try_from(last).ok().and_then(Slot::new).ok_or(ReplyError::SYNTAX)?;
     let cursor = parse_cursor(args.get(1).ok_or(ReplyError::SYNTAX)?)?;
     let mut options = KeyScanOptions::read(args.from(2))?;
-    if reply.is_lenient()
-        && reply.format().has(Feature::LenientJsonType)
+    if super::key::names_json(reply)
         && options.type_name.is_some_and(|name| name.eq_ignore_ascii_case(b"json"))
     {
         options.type_name = Some(b"ReJSON-RL");
@@ -90,7 +89,7 @@ pub(in crate::family) fn scan_run<'a>(
     cursor: u64,
     last: Slot,
     options: &KeyScanOptions<'_>,
-) -> Result<(Vec<&'a Record>, u64), ReplyError> {
+) -> Result<(Vec<&'a StoredKey>, u64), ReplyError> {
     let mut found = Vec::new();
     let mut looked_at = 0;
     let first = u16::try_from(cursor >> CURSOR_HASH_BITS).ok().and_then(Slot::new);

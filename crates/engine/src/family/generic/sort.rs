@@ -11,7 +11,7 @@ use crate::{
     budget::cost::{ELEMENT, ELEMENT_BYTES, RANKED},
     effect::EventClass,
     family::{Outcome, integer},
-    keyspace::{Reader, Record, Writer},
+    keyspace::{Reader, StoredKey, Writer},
     value::{Amount, End, Hash, List, ValueRef},
 };
 
@@ -67,7 +67,7 @@ impl<'a> SortOptions<'a> {
 fn elements(reader: &Reader<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, bool), ReplyError> {
     let mut elements = Vec::new();
     let mut is_ordered = true;
-    let value = reader.find(key).map(Record::value);
+    let value = reader.find(key).map(StoredKey::value);
     if let Some(value @ (ValueRef::List(_) | ValueRef::Set(_) | ValueRef::SortedSet(_))) = &value {
         let Amount { elements, bytes } = value.amount();
         reader.meter().spend(elements * RANKED + bytes / 2)?;

@@ -1,6 +1,7 @@
 //! Commands on JSON arrays: JSON.ARRAPPEND, JSON.ARRINSERT, JSON.ARRPOP, JSON.ARRTRIM, JSON.ARRINDEX.
 
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter};
+use meridian_topology::Feature;
 
 use super::{
     PathMatches, change_each, find, get::JsonFormat, integer, operand, path, path_or_root, pay_walks,
@@ -87,7 +88,7 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         _ => (JsonFormat::Text, args.from(1)),
     };
     let path = path_or_root(writer.meter(), rest.get(0))?;
-    if path.is_legacy() && format != JsonFormat::Text {
+    if path.has_dot_syntax() && format != JsonFormat::Text {
         return Err(ReplyError::JSON_FORMAT_OF_LEGACY);
     }
     // An index that is not an integer is treated as omitted, which means the last element.
@@ -105,7 +106,9 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         &path,
         |value, _| {
             let Json::Array(elements) = value else { return Ok(()) };
-            if let Some(element) = elements.get(position(elements.len())).filter(|_| meter.is_metering()) {
+            if let Some(element) = elements.get(position(elements.len()))
+                && meter.format().has(Feature::MeteredData)
+            {
                 // The reply is the element's only copy. A byte of its text may need an escape of six.
                 let left = room.get().checked_sub(6 * element.amount().bytes);
                 room.set(left.ok_or(ReplyError::REPLY_TOO_LONG)?);

@@ -90,7 +90,7 @@ pub(crate) fn toggle(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     if toggled.iter().any(Option::is_some) {
         writer.event(EventClass::Module, "json.toggle", key);
     }
-    let legacy = path.is_legacy();
+    let legacy = path.has_dot_syntax();
     reply_with_changes(toggled, &path, path.text(), "not a bool", reply, |reply, value| {
         if legacy {
             reply.bulk(if value { b"true" } else { b"false" });

@@ -120,7 +120,7 @@ pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
             write_selected(
                 select(meter, document, &path)?,
                 path.text(),
-                path.is_legacy(),
+                path.has_dot_syntax(),
                 &request.layout,
                 0,
                 &mut text,
@@ -236,7 +236,7 @@ pub(crate) fn mget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
         let written = document.zip(path.as_ref()).map(|(document, path)| {
             let values = select(reader.meter(), document, path)?;
             Ok::<_, ReplyError>(
-                write_selected(values, path.text(), path.is_legacy(), &layout, 0, &mut text).is_ok(),
+                write_selected(values, path.text(), path.has_dot_syntax(), &layout, 0, &mut text).is_ok(),
             )
         });
         let text = (written.transpose()? == Some(true)).then_some(text);

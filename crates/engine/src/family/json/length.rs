@@ -19,7 +19,7 @@ pub(crate) fn strlen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
     };
     let path = path_or_root(reader.meter(), args.get(1))?;
     match find(reader, &args[0], &path)? {
-        PathMatches::NoKey if path.is_legacy() => reply.null(),
+        PathMatches::NoKey if path.has_dot_syntax() => reply.null(),
         PathMatches::NoKey => return Err(ReplyError::JSON_NO_KEY),
         PathMatches::First(value) => {
             let value = value.ok_or_else(|| ReplyError::json_no_path(path.text()))?;
@@ -38,7 +38,7 @@ pub(crate) fn arrlen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
     };
     let path = path_or_root(reader.meter(), args.get(1))?;
     match find(reader, &args[0], &path)? {
-        PathMatches::NoKey if path.is_legacy() => reply.null(),
+        PathMatches::NoKey if path.has_dot_syntax() => reply.null(),
         PathMatches::NoKey => return Err(ReplyError::JSON_NO_KEY),
         PathMatches::First(value) => {
             // The error messages quote the path exactly as the client sent it.
@@ -99,7 +99,7 @@ fn of_objects(
 ) -> Outcome {
     let path = path_or_root(reader.meter(), args.get(1))?;
     match find(reader, &args[0], &path)? {
-        PathMatches::NoKey if path.is_legacy() => reply.null(),
+        PathMatches::NoKey if path.has_dot_syntax() => reply.null(),
         PathMatches::NoKey => return Err((refusals.no_key)(&path)),
         PathMatches::First(None) => reply.null(),
         PathMatches::First(Some(Cow::Borrowed(Json::Object(object)))) => write(object, reply),
@@ -129,7 +129,7 @@ pub(crate) fn memory(
     let found = find(reader, &args[0], &path)?;
     super::pay_walks(reader.meter(), found.values())?;
     match found {
-        PathMatches::NoKey if path.is_legacy() => reply.integer(0),
+        PathMatches::NoKey if path.has_dot_syntax() => reply.integer(0),
         PathMatches::NoKey => reply.array(0),
         PathMatches::First(None) => return Err(ReplyError::json_no_path(path.text())),
         PathMatches::First(Some(value)) => reply.integer(size(&value)),

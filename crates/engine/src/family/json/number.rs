@@ -53,7 +53,7 @@ fn compute(
     if results.iter().any(Option::is_some) {
         writer.event(EventClass::Module, event, key);
     }
-    if path.is_legacy() && reply.protocol() == Protocol::Resp2 {
+    if path.has_dot_syntax() && reply.protocol() == Protocol::Resp2 {
         let last = results.into_iter().flatten().next_back();
         let last =
             last.ok_or_else(|| ReplyError::json_no_path_or(path.text(), "does not contains a number"))?;

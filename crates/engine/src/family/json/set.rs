@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
-use meridian_topology::Format;
+use meridian_topology::{Feature, Format};
 
 use super::{path, pay_copies, pay_walks, text, value};
 use crate::{
@@ -121,7 +121,7 @@ fn put(writer: &mut Writer<'_>, key: Key<'_>, target: Target, value: Json) -> Re
     let set = match target {
         Target::Nowhere => return Ok(false),
         Target::Root => {
-            let expiry = writer.find(key).and_then(crate::keyspace::Record::expiry);
+            let expiry = writer.find(key).and_then(crate::keyspace::StoredKey::expiry);
             writer.put_collection(key, Document::new(value), expiry);
             return Ok(true);
         }
@@ -172,10 +172,15 @@ struct Triplet<'a> {
 }
 
 impl Triplet<'_> {
-    /// The target after the earlier triplets. Fails only for the budget and, from format 6 on, for the limits of a path.
+    /// The target after the earlier triplets. Fails only for the budget and, for the limits of a path.
     fn target(&self, meter: &Meter, document: Option<&Document>) -> Result<Target, ReplyError> {
         match target(meter, document, self.path, &self.value, JsonSetCondition::Always) {
-            Err(error) if meter.left() == 0 || meter.is_metering() && Path::is_limit(&error) => Err(error),
+            Err(error)
+                if meter.left() == 0
+                    || meter.format().has(Feature::MeteredData) && Path::is_limit(&error) =>
+            {
+                Err(error)
+            }
             target => Ok(target.unwrap_or(Target::Nowhere)),
         }
     }
@@ -233,21 +238,20 @@ pub(crate) fn mset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         pay_copies(meter, &value, places)?;
         read.push(Triplet { key, path, text, value, paid: places });
     }
-    if meter.is_metering() {
+    if meter.format().has(Feature::MeteredData) {
         rehearse(writer, &read)?;
     }
     for triplet in read {
         // An earlier triplet may have changed the same key.
         let document = super::document(writer, triplet.key)?;
-        let target = match meter.is_metering() {
-            true => {
-                // The command has afforded this evaluation once, and must not fail after its first change.
-                let own = Meter::new(Format::NEWEST, meter.limits(), None);
-                let target = triplet.target(&own, document)?;
-                meter.note(own.work());
-                target
-            }
-            false => triplet.pay_target(meter, document)?,
+        let target = if meter.format().has(Feature::MeteredData) {
+            // The command has afforded this evaluation once, and must not fail after its first change.
+            let own = Meter::new(Format::NEWEST, meter.limits(), None);
+            let target = triplet.target(&own, document)?;
+            meter.note(own.work());
+            target
+        } else {
+            triplet.pay_target(meter, document)?
         };
         let Triplet { key, path, text, value, .. } = triplet;
         if put(writer, key, target, value)? {

@@ -104,7 +104,9 @@ impl<'a> ListMove<'a> {
             let mut texts: Vec<&[u8]> = popped.iter().map(Vec::as_slice).collect();
             self.order_for_push(&mut texts);
             list.prepare(&texts, settings);
-            texts.iter().for_each(|text| tally::moving(text.len(), || list.push(self.to, text)));
+            for text in texts.iter() {
+                tally::moving(text.len(), || list.push(self.to, text));
+            }
         };
         let rotates = self.source == self.destination;
         writer.change(source, |list: &mut List, settings| {

@@ -116,7 +116,9 @@ pub(crate) fn lpos(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     let found = list.as_deref().map_or_else(Vec::new, |list| options.find(list, &args[1]));
     if options.count.is_some() {
         reply.array(found.len());
-        found.iter().for_each(|index| reply.integer(*index as i64));
+        for index in found.iter() {
+            reply.integer(*index as i64);
+        }
     } else {
         match found.first() {
             Some(index) => reply.integer(*index as i64),

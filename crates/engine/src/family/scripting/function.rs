@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 use meridian_script::{LibraryInfo, Program, RunOptions, last_run_work, library_head, load_library};
+use meridian_topology::Feature;
 
 use super::{
     payload,
@@ -92,7 +93,7 @@ fn prepare(
     let info = load_library(&program, &loader.terms);
     loader.meter.note(last_run_work());
     let info = info?;
-    if loader.meter.is_metering() {
+    if loader.meter.format().has(Feature::MeteredData) {
         loader.meter.grow(generated_bytes(&program, &info.functions))?;
     }
     Ok(PreparedLibrary { name: head.name, program, info })

@@ -12,7 +12,7 @@ use meridian_command::{
 use meridian_script::{Refused, ScriptHost, charge_run};
 use meridian_topology::{Feature, Format, SLOT_COUNT, slot_of};
 
-use super::{slots::Slots, work::work};
+use super::slots::Slots;
 use crate::{
     budget::{Admitted, Meter, cost, tally},
     dispatch::{Handler, answer_locally, handler},
@@ -22,6 +22,7 @@ use crate::{
         transactions::{remote, scans},
     },
     keyspace::{DB_COUNT, Reader, Writer},
+    legacy::script_prices::{self, work},
 };
 
 /// The units of work that the sandbox itself charges for every call.
@@ -32,7 +33,7 @@ const INTROSPECTION: u64 = 10_000;
 const DESCRIPTION_SCANS: usize = 50;
 /// Copies of keys longer than this, in bytes, count against the budget.
 const LONG_KEY: usize = 1024;
-/// Bytes that a trial keeps for a write besides its arguments. They count from format 7 on.
+/// Bytes that a trial keeps for a write besides its arguments. They count.
 const TRIED_CALL_BYTES: usize = 96;
 
 /// The context in which a script's commands execute.
@@ -100,9 +101,7 @@ impl ScriptHost for ShardHost<'_, '_> {
         let allowed = Steps::for_call(words.len());
         let mut steps = allowed;
         let checked = grant.check(command, words, name, &mut steps);
-        if self.format().has(Feature::ScriptFullPrices) {
-            charge_run((allowed.0 - steps.0) / 3);
-        }
+        charge_run(script_prices::paid_steps(self.format(), allowed.0 - steps.0, false) / 3);
         if let Err(denial) = checked {
             if !asked {
                 self.report.add(&grant.name, denial.reason, denial.object(spec, words), 1);
@@ -112,9 +111,7 @@ impl ScriptHost for ShardHost<'_, '_> {
         let Some(option) = spec.pattern_option(words) else { return Ok(()) };
         let mut steps = allowed;
         let reads_all = grant.reads_all_keys(command, words, name, &mut steps);
-        if self.format().has(Feature::ScriptBounds) {
-            charge_run((allowed.0 - steps.0) / 3);
-        }
+        charge_run(script_prices::paid_steps(self.format(), allowed.0 - steps.0, true) / 3);
         if reads_all { Ok(()) } else { Err(ReplyError::pattern_denied(option).line().to_vec()) }
     }
 
@@ -236,7 +233,8 @@ impl<'k> ShardHost<'_, 'k> {
             ExecutionTarget::Log(writer) => {
                 if writer.is_trying() && command.spec().is_write() {
                     // The redo keeps the arguments.
-                    let overhead = if meter.stops() { TRIED_CALL_BYTES } else { 0 };
+                    let overhead =
+                        if meter.format().has(Feature::AtomicStops) { TRIED_CALL_BYTES } else { 0 };
                     meter.hold(args.iter().map(<[u8]>::len).sum::<usize>() + overhead)?;
                 }
                 writer.select(db_index);
@@ -381,16 +379,16 @@ impl<'k> ShardHost<'_, 'k> {
     /// passed to the script.
     fn key_elsewhere<'w>(&self, spec: &CommandSpec, words: &[&'w [u8]]) -> Option<&'w [u8]> {
         let reader;
-        let home = match &self.place {
+        let ownership = match &self.place {
             ExecutionTarget::Log(writer) => {
                 reader = writer.reader();
-                reader.home()
+                reader.ownership()
             }
-            ExecutionTarget::Read(reader) => reader.home(),
+            ExecutionTarget::Read(reader) => reader.ownership(),
         };
-        let home = home.filter(|home| home.lacks_some())?;
+        let ownership = ownership.filter(|ownership| ownership.lacks_some())?;
         let positions = spec.specified_key_positions(words).ok()?;
-        positions.into_iter().map(|at| words[at]).find(|key| home.lacks(slot_of(key)))
+        positions.into_iter().map(|at| words[at]).find(|key| ownership.lacks(slot_of(key)))
     }
 
     /// Records the keys that a command reads, so that client-side caching tracks them as if the client had read them
@@ -432,7 +430,7 @@ impl<'k> ShardHost<'_, 'k> {
                 writer.end_command(command, args, answered.is_ok());
                 answered
             }
-            // Only read-only scripts in entries before format 5 reach this arm.
+            // Only the read-only scripts of replayed entries reach this arm.
             (ExecutionTarget::Log(writer), Handler::Local(read)) => {
                 writer.select(self.db_index);
                 writer.reading(|reader| answer_locally(read, reader, args, reply))
@@ -569,7 +567,7 @@ impl<'k> ShardHost<'_, 'k> {
     ) -> Result<(), ReplyError> {
         let ExecutionTarget::Log(writer) = &mut self.place else { return Err(ReplyError::SCRIPT_RO_WRITES) };
         writer.meter().hold(args[0].len() + args[1].len() + cost::ELEMENT_BYTES * 4)?;
-        if writer.meter().is_metering() {
+        if writer.format().has(Feature::MeteredData) {
             writer.meter().note(tally::copying(args[0].len() + args[1].len()) as u64);
         }
         let receivers = if is_reply_used { writer.receivers_of(shard, &args[0])? } else { 0 };

@@ -113,8 +113,7 @@ pub(super) fn terms(reader: &Reader<'_>, format: Format, seed: u64) -> RunOption
 
 /// Runs the script `name` and charges the command for it. The commands that it calls are counted in the script's own work.
 ///
-/// # Errors
-/// Returns the script's error. From format 7 on, also fails if it has run into a limit and caught that error.
+/// # Errors Returns the script's error. Also fails if it has run into a limit and caught that error.
 fn metered(
     host: &mut ShardHost<'_, '_>,
     terms: &RunOptions,
@@ -125,9 +124,9 @@ fn metered(
     let meter = host.meter();
     let before = meter.work();
     let mut outcome = run(host, terms, reply);
-    // Before format 6, the charge of a refused pattern search wraps.
+    // The charge of a refused pattern search may wrap: see `legacy/matcher.rs` of the crate `script`.
     meter.note(RUN.wrapping_add(last_run_work().saturating_sub(meter.work() - before)));
-    if meter.stops() && reply.is_over() {
+    if meter.format().has(Feature::AtomicStops) && reply.is_over() {
         meter.out_of_memory();
     }
     if let Some(limit) = last_run_limit() {

@@ -1,6 +1,7 @@
 //! Commands that pick random members of a set: SPOP, SRANDMEMBER.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
+use meridian_topology::Feature;
 
 use crate::{
     effect::EventClass,
@@ -53,7 +54,8 @@ pub(crate) fn spop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         writer.afford(key, |set: &Set| set.price_of_popping(wanted));
     }
     let random = writer.random();
-    let room = if writer.meter().is_metering() && wanted.is_some() { reply.room() } else { usize::MAX };
+    let room =
+        if writer.format().has(Feature::MeteredData) && wanted.is_some() { reply.room() } else { usize::MAX };
     let popped = writer.change_if(key, |set: &mut Set, settings| {
         let count = wanted.unwrap_or(1).min(set.len(0));
         let mut expiries = Vec::new();
@@ -68,7 +70,9 @@ pub(crate) fn spop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         // The reply is the only copy of the members, and their size is known only once they are drawn.
         let removed = Amount { elements: popped.len(), bytes: popped.iter().map(Vec::len).sum() };
         if removed.reply_bytes_at_most() >= room {
-            popped.iter().for_each(|member| _ = set.add(member, settings));
+            for member in popped.iter() {
+                _ = set.add(member, settings)
+            }
             popped.iter().zip(expiries).for_each(|(member, expiry)| set.set_expiry(member, expiry, settings));
             return (Err(ReplyError::REPLY_TOO_LONG), false);
         }

@@ -47,10 +47,14 @@ pub(crate) fn smove(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     };
     let found = source.expiry_of(member, 0);
     let target = writer.collection::<Set>(to)?;
-    let Some(expiry) = found.filter(|_| from.bytes != to.bytes) else {
-        reply.integer(i64::from(found.is_some()));
+    let Some(expiry) = found else {
+        reply.integer(0);
         return Ok(());
     };
+    if from.bytes == to.bytes {
+        reply.integer(1);
+        return Ok(());
+    }
     // The member keeps the expiry that it had in the source, or its lack of one.
     let had_expiry =
         target.is_some_and(|set| set.expiring().is_some() && set.expiry_of(member, 0).flatten().is_some());

@@ -1,6 +1,7 @@
 //! Commands that append to a stream and trim it: XADD and XTRIM.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
+use meridian_topology::{Feature, Format};
 
 use super::{
     idempotency::{Sender, duplicate},
@@ -37,7 +38,7 @@ impl<'a> XaddOptions<'a> {
     fn read(
         args: Args<'a>,
         adding: bool,
-        is_legacy: bool,
+        format: Format,
         is_propagated: bool,
     ) -> Result<(XaddOptions<'a>, Option<(NewId, usize)>), ReplyError> {
         let mut options = XaddOptions::default();
@@ -62,7 +63,7 @@ impl<'a> XaddOptions<'a> {
             {
                 options.references = Some(references);
             } else if adding
-                && !is_legacy
+                && format.has(Feature::Redis88)
                 && let Some((sender, values)) = Sender::read(args.from(at).as_slice())
             {
                 if options.sender.is_some() {
@@ -151,7 +152,7 @@ impl From<NotAdded> for ReplyError {
 }
 
 pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (options, id) = XaddOptions::read(args, true, reply.is_legacy(), writer.is_propagated())?;
+    let (options, id) = XaddOptions::read(args, true, reply.format(), writer.is_propagated())?;
     let arity = || ReplyError::wrong_arity(EngineCommand::Xadd.spec());
     let (id, at) = id.ok_or_else(arity)?;
     let (pairs, odd) = args.as_slice().get(at + 1..).unwrap_or_default().as_chunks::<2>();
@@ -221,7 +222,7 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (options, _) = XaddOptions::read(args, false, reply.is_legacy(), writer.is_propagated())?;
+    let (options, _) = XaddOptions::read(args, false, reply.format(), writer.is_propagated())?;
     let key = writer.key(&args[0]);
     options.afford_trim(writer, key);
     let removed = writer.change_if(key, |stream: &mut Box<Stream>, settings| {

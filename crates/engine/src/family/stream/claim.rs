@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
+use meridian_topology::Format;
 
 use super::{
     change_beside, change_group, consumer, plan,
@@ -65,7 +66,8 @@ impl Claim {
             let number = |refusal| parse_i64(value).ok_or(refusal);
             // A negative or future time becomes the current time, because clients may compute it from their own
             // clocks.
-            let sane = |time: i64| u64::try_from(time).ok().filter(|_| time <= now).unwrap_or(now_ms);
+            let sane =
+                |time: i64| if time <= now { u64::try_from(time).ok().unwrap_or(now_ms) } else { now_ms };
             if is(b"IDLE") {
                 claim.delivered_ms = sane(now.saturating_sub(number(ReplyError::XCLAIM_IDLE)?));
             } else if is(b"TIME") {
@@ -85,7 +87,7 @@ impl Claim {
         pending: Option<Pending>,
         owner: ConsumerId,
         now_ms: u64,
-        is_legacy: bool,
+        format: Format,
     ) -> Option<Pending> {
         let before = match pending {
             Some(pending) if !pending.is_idle(self.min_idle_ms, now_ms) => return None,
@@ -93,7 +95,7 @@ impl Claim {
             None if self.force => 1,
             None => return None,
         };
-        let counted = if self.ids_only { before } else { Pending::next_delivery(before, is_legacy) };
+        let counted = if self.ids_only { before } else { Pending::next_delivery(before, format) };
         Some(Pending {
             delivered_ms: self.delivered_ms,
             deliveries: self.deliveries.unwrap_or(counted),
@@ -135,7 +137,7 @@ fn claim_one(
         return if forgotten == Some(true) { Claimed::Deleted } else { Claimed::No };
     }
     let claimed = stream.change_group(group, |group| {
-        let pending = claim.claimed(group.pending(id).copied(), owner, now_ms, reply.is_legacy())?;
+        let pending = claim.claimed(group.pending(id).copied(), owner, now_ms, reply.format())?;
         group.deliver(id, pending);
         group.consumer_mut(owner).active_ms = Some(now_ms);
         Some(())
@@ -159,7 +161,9 @@ pub(crate) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let ids: Vec<StreamId> = args.from(4).iter().map_while(|text| StreamId::parse(text, 0)).collect();
     let claim = Claim::read(args.from(4 + ids.len()), min_idle_ms, now_ms)?;
     plan::admit_claim(writer, key, [group, &args[2]], reply, |_, look_up| {
-        ids.iter().for_each(|id| _ = look_up(*id, !claim.ids_only));
+        for id in ids.iter() {
+            _ = look_up(*id, !claim.ids_only)
+        }
     })?;
     let has_moved = change_group(writer, key, group, |group| {
         let moves = claim.last_id > group.last_id;

@@ -1,6 +1,7 @@
 //! The XGROUP subcommands, which manage consumer groups: CREATE, SETID, DESTROY, CREATECONSUMER, DELCONSUMER.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
+use meridian_topology::Feature;
 
 use super::{change_beside, change_group, record::record_position, syntax};
 use crate::{
@@ -40,10 +41,10 @@ impl XgroupOptions {
         Ok(options)
     }
 
-    /// Returns ENTRIESREAD, capped at the number of entries ever added so that the lag cannot be negative. Log entries
-    /// before format 5 have no cap.
+    /// Returns ENTRIESREAD, capped at the number of entries ever added so that the lag cannot be negative.
     fn entries_read(&self, added: u64, reply: &ReplyWriter<'_>) -> Option<u64> {
-        self.entries_read.map(|read| if reply.is_legacy() { read } else { read.min(added) })
+        self.entries_read
+            .map(|read| if reply.format().has(Feature::Redis88) { read.min(added) } else { read })
     }
 }
 

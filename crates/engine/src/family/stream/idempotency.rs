@@ -58,7 +58,9 @@ fn fingerprint(pairs: &[[&[u8]; 2]]) -> Vec<u8> {
     let mut parities = [0_u64; 2];
     for [field, value] in pairs {
         let mut hasher = Xxh3::new();
-        [field, &(field.len() as u64).to_le_bytes()[..], value].iter().for_each(|part| hasher.update(part));
+        for part in [field, &(field.len() as u64).to_le_bytes()[..], value].iter() {
+            hasher.update(part);
+        }
         let hash = hasher.digest128();
         for (half, bits) in [hash as u64, (hash >> 64) as u64].into_iter().enumerate() {
             sums[half] = sums[half].wrapping_add(bits);

@@ -68,7 +68,7 @@ pub(super) fn hand_over(
 ) {
     let before = stream.change_group(group, |group| {
         let before = group.pending(id).copied()?;
-        let deliveries = Pending::next_delivery(before.deliveries, reply.is_legacy());
+        let deliveries = Pending::next_delivery(before.deliveries, reply.format());
         group.deliver(id, Pending { delivered_ms: now_ms, deliveries, owner: Owner::Consumer(consumer) });
         group.consumer_mut(consumer).active_ms = Some(now_ms);
         Some(before)

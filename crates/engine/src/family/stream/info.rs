@@ -1,6 +1,7 @@
 //! The XINFO subcommands, which describe a stream and its consumers: STREAM, GROUPS, CONSUMERS.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_topology::Feature;
 
 use super::{reply_counted, reply_entries, reply_entry, reply_id};
 use crate::{
@@ -41,7 +42,8 @@ pub(crate) fn of_stream(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWr
         }
         _ => return Err(ReplyError::subcommand_syntax(b"STREAM", "XINFO")),
     };
-    reply.map(9 + usize::from(count.is_none()) + if reply.is_legacy() { 0 } else { 6 });
+    let producer_fields = if reply.format().has(Feature::Redis88) { 6 } else { 0 };
+    reply.map(9 + usize::from(count.is_none()) + producer_fields);
     name(reply, "length").integer(stream.len() as i64);
     name(reply, "radix-tree-keys").integer(stream.node_count() as i64);
     name(reply, "radix-tree-nodes").integer(stream.radix_node_count() as i64);
@@ -49,7 +51,7 @@ pub(crate) fn of_stream(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWr
     reply_id(stream.max_deleted_id(), name(reply, "max-deleted-entry-id"));
     name(reply, "entries-added").integer(stream.entries_added() as i64);
     reply_id(stream.first_id(), name(reply, "recorded-first-entry-id"));
-    if !reply.is_legacy() {
+    if producer_fields > 0 {
         producers(stream.producers().unwrap_or(&Producers::of(reader.settings())), reader.now_ms(), reply);
     }
     match count {
@@ -86,12 +88,13 @@ fn full(stream: &Stream, count: usize, reply: &mut ReplyWriter<'_>) {
     let groups = stream.groups();
     name(reply, "groups").array(groups.len());
     for (title, group) in groups {
-        reply.map(if reply.is_legacy() { 7 } else { 8 });
+        let released = reply.format().has(Feature::Redis88).then(|| group.released_count());
+        reply.map(7 + usize::from(released.is_some()));
         name(reply, "name").bulk(title);
         progress(stream, group, reply);
         name(reply, "pel-count").integer(group.pending_count() as i64);
-        if !reply.is_legacy() {
-            name(reply, "nacked-count").integer(group.released_count() as i64);
+        if let Some(released) = released {
+            name(reply, "nacked-count").integer(released as i64);
         }
         reply_counted(name(reply, "pending"), |reply| {
             let pending = group.pending_from(StreamId::MIN).take(count);
@@ -137,7 +140,8 @@ fn full_consumers(group: &ConsumerGroup, count: usize, reply: &mut ReplyWriter<'
 fn progress(stream: &Stream, group: &ConsumerGroup, reply: &mut ReplyWriter<'_>) {
     reply_id(group.last_id, name(reply, "last-delivered-id"));
     integer_or_null(name(reply, "entries-read"), group.entries_read.map(|read| read as i64));
-    let lag = stream.lag(group).map(|lag| if reply.is_legacy() { lag } else { lag.max(0) });
+    let lag =
+        stream.lag(group).map(|lag| if reply.format().has(Feature::Redis88) { lag.max(0) } else { lag });
     integer_or_null(name(reply, "lag"), lag);
 }
 

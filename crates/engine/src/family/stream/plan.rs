@@ -97,7 +97,7 @@ pub(super) fn admit_read(
     let mut positions: BTreeMap<&[u8], StreamId> = BTreeMap::new();
     for (name, from, count) in wanted {
         let key = writer.key(name);
-        let claim_ms = options.claim_ms.filter(|_| matches!(from, From::New));
+        let claim_ms = if matches!(from, From::New) { options.claim_ms } else { None };
         let claimed = claim_ms.map(|min_ms| idle::peek(writer, key, group_name, min_ms, *count));
         let claimed = claimed.transpose()?.unwrap_or_default();
         let Some((stream, group)) = find(writer, key, group_name)? else { continue };
@@ -119,7 +119,9 @@ pub(super) fn admit_read(
             let ids = group.consumer(consumer).pending_from(id.next().unwrap_or(*id));
             ids.take(*count).for_each(|id| plan.add(stream.get(id)));
         } else {
-            claimed.into_iter().for_each(|id| plan.add(stream.get(id)));
+            for id in claimed.into_iter() {
+                plan.add(stream.get(id));
+            }
         }
         // The command looks at the last entry too.
         if matches!(from, From::New) && stream.last_id() > *position && stream.last_entry().is_some() {
@@ -151,7 +153,7 @@ pub(super) fn admit_claim(
     visit(group, &mut |id, is_shown| {
         let entry = stream.get(id);
         let exists = entry.is_some();
-        plan.add(entry.filter(|_| is_shown));
+        plan.add(if is_shown { entry } else { None });
         exists
     });
     plan.admit(writer, name, reply)

@@ -126,14 +126,10 @@ impl<'a> XreadOptions<'a> {
 /// Sets the limit of MAXCOUNT or of MAXSIZE.
 fn limited(quota: Quota, is_count: bool, limit: &[u8]) -> Result<Quota, ReplyError> {
     let limit = usize::try_from(integer(limit)?).ok().filter(|limit| *limit > 0);
-    Ok(match is_count {
-        true => Quota {
-            entries: limit.ok_or(ReplyError::new("ERR MAXCOUNT must be a positive integer"))?,
-            ..quota
-        },
-        false => {
-            Quota { bytes: limit.ok_or(ReplyError::new("ERR MAXSIZE must be a positive integer"))?, ..quota }
-        }
+    Ok(if is_count {
+        Quota { entries: limit.ok_or(ReplyError::new("ERR MAXCOUNT must be a positive integer"))?, ..quota }
+    } else {
+        Quota { bytes: limit.ok_or(ReplyError::new("ERR MAXSIZE must be a positive integer"))?, ..quota }
     })
 }
 
@@ -159,7 +155,7 @@ fn within_quota<'k>(
         }
         let key = writer.key(name);
         let most = options.count.min(quota.entries);
-        let claim_ms = options.claim_ms.filter(|_| matches!(from, From::New));
+        let claim_ms = if matches!(from, From::New) { options.claim_ms } else { None };
         let claimed = claim_ms.map(|min_ms| idle::peek(writer, key, group, min_ms, most)).transpose()?;
         let Some((stream, group)) = plan::find(writer, key, group)? else { continue };
         let count = if let From::Behind(id) = from {
@@ -211,7 +207,8 @@ pub(crate) fn xread_blocking(
 ) -> Outcome {
     let options = XreadOptions::read(args, EngineCommand::Xread, writer.time_ms(), writer.format())?;
     let (served, body) = writer.reading(|reader| read_all(reader, &options, reply))?;
-    let Some(timeout_ms) = options.block_ms.filter(|_| served == 0) else {
+    let block_ms = if served == 0 { options.block_ms } else { None };
+    let Some(timeout_ms) = block_ms else {
         answer(served, &body, reply);
         return Ok(());
     };
@@ -331,7 +328,9 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
         };
         served += usize::from(answered);
     }
-    if let Some(timeout_ms) = options.block_ms.filter(|_| served == 0) {
+    if let Some(timeout_ms) = options.block_ms
+        && served == 0
+    {
         let look_after_ms =
             options.claim_ms.map(|min_ms| idle::look_after_ms(writer, options.keys, group, min_ms));
         let look_after_ms = look_after_ms.transpose()?;
@@ -434,7 +433,9 @@ fn again(
     let now_ms = writer.time_ms();
     writer.uncounted(|writer| {
         change_group(writer, key, group, |group| {
-            redelivered.iter().for_each(|id| group.redeliver(*id, now_ms, reply.is_legacy()));
+            for id in redelivered.iter() {
+                group.redeliver(*id, now_ms, reply.format());
+            }
             ((), !redelivered.is_empty())
         })
     })?;

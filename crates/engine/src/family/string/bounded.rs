@@ -229,7 +229,7 @@ fn add<N: Number>(
     reply.array(2);
     new.reply(reply);
     applied.reply(reply);
-    let at_ms = at_ms.filter(|_| !options.keeps_expiry || expiry.is_none());
+    let at_ms = if !options.keeps_expiry || expiry.is_none() { at_ms } else { None };
     if at_ms.is_some_and(|at_ms| at_ms <= writer.expired_ms()) {
         if writer.delete(key) {
             writer.event(EventClass::Generic, "del", key);
@@ -238,7 +238,7 @@ fn add<N: Number>(
     }
     let (form, event) =
         if N::IS_FLOAT { (StringForm::Text, "incrbyfloat") } else { (StringForm::Auto, "incrby") };
-    writer.put_string(key, &new.text(), form, at_ms.or(expiry).filter(|_| !options.persists));
+    writer.put_string(key, &new.text(), form, if !options.persists { at_ms.or(expiry) } else { None });
     writer.event(EventClass::String, event, key);
     if at_ms.is_some() {
         writer.event(EventClass::Generic, "expire", key);

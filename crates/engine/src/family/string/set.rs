@@ -7,7 +7,7 @@ use super::{compare::ValueCondition, expiry::Unit};
 use crate::{
     effect::EventClass,
     family::Outcome,
-    keyspace::{Key, Record, Writer},
+    keyspace::{Key, StoredKey, Writer},
     real_time::ShardTime,
     value::StringForm,
 };
@@ -105,7 +105,7 @@ pub(crate) fn set(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
         return Ok(());
     }
     if options.keep_expiry {
-        expiry = writer.find(key).and_then(Record::expiry);
+        expiry = writer.find(key).and_then(StoredKey::expiry);
     }
     put(writer, key, &args[1], expiry);
     if options.expiry.is_some() {
@@ -197,7 +197,7 @@ pub(crate) fn msetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     if may_set {
         for [name, value] in pairs {
             let key = writer.key(name);
-            let old = if options.keep_expiry { writer.find(key).and_then(Record::expiry) } else { None };
+            let old = if options.keep_expiry { writer.find(key).and_then(StoredKey::expiry) } else { None };
             put(writer, key, value, at_ms.or(old));
             if at_ms.is_some() {
                 writer.event(EventClass::Generic, "expire", key);

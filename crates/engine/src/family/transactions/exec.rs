@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// `EXECUTE-ALL conditions records`: executes the records in order if every [`WatchCondition`] holds. The watches end in
-/// either case, unless the transaction waits for a lock. From format 7 on, a limit aborts the transaction.
+/// either case, unless the transaction waits for a lock. A limit aborts the transaction.
 pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let meter = writer.meter();
     let outcome = meter.with_script_budget(|| execute_if_unchanged(writer, args, reply));
@@ -104,8 +104,9 @@ fn execute_each(
         one.clear();
         nested(writer, &record, &mut one);
         // A transaction that only reads has no trial.
-        let refusal =
-            || writer.meter().refusal().filter(|_| !writer.is_scratch() || role == Role::FramedBatch);
+        let refusal = || {
+            if !writer.is_scratch() || role == Role::FramedBatch { writer.meter().refusal() } else { None }
+        };
         if let Some(reason) = writer.trial_stop().or_else(|| Some(refusal()?.1)) {
             return Err(reason);
         }

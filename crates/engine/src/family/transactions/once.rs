@@ -36,7 +36,9 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
     let now_ms = writer.time_ms();
     let name = IdempotencyKey::new(writer.database(), once.key);
     let has_results = writer.format().has(Feature::SplitIdempotency) || once.whole.is_some();
-    if let Some(step) = by_key::step(&call).filter(|_| has_results) {
+    if let Some(step) = by_key::step(&call)
+        && has_results
+    {
         return execute_by_key(writer, &call, step, name, once, reply);
     }
     let fingerprint = fingerprint(&call, writer.format())?;
@@ -131,9 +133,10 @@ pub(super) fn make_room(writer: &mut Writer<'_>) -> Outcome {
     let database = writer.database();
     let quota = writer.own_settings().map_or(0, |own| own.maxmemory);
     let now_ms = writer.time_ms();
-    let has_room = match writer.format().has(Feature::IdempotencyQuota) {
-        true => writer.answers().make_room_in(database, usize::try_from(quota).unwrap_or(0), now_ms),
-        false => writer.answers().make_room(now_ms),
+    let has_room = if writer.format().has(Feature::IdempotencyQuota) {
+        writer.answers().make_room_in(database, usize::try_from(quota).unwrap_or(0), now_ms)
+    } else {
+        writer.answers().make_room(now_ms)
     };
     if has_room { Ok(()) } else { Err(ReplyError::TOO_MANY_KEYS) }
 }

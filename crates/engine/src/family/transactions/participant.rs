@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, hash::Hasher};
 use meridian_command::{
     Args, EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
     wire::{
-        self, Decision, Head, Once, ParticipantReply, PrepareHead, PrepareKind, PreparePoint, Record as Call,
+        self, Decision, Head, Once, ParticipantReply, PrepareHead, PrepareKind, PreparePoint, Record,
         Records, Replies, TransactionId, TransactionOrder,
     },
 };
@@ -62,7 +62,7 @@ enum TrialEnd {
 pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let head = PrepareHead::decode(&args[2]).ok_or(ReplyError::INTERNAL_MALFORMED)?;
     let outer = Head { command: EngineCommand::TxPrepare, protocol: Protocol::Resp2, db_index: 0 };
-    let mut call = Call::of(outer, args.as_slice());
+    let mut call = Record::of(outer, args.as_slice());
     call.manner.is_trial =
         wire::has_script(&args[1]) && head.kind.is_batch() && writer.format().has(Feature::PreparedScripts);
     writer.meter().note(TRANSACTION);
@@ -125,7 +125,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     // The writes of a program must not precede those that it has read on other shards.
     let point = PreparePoint { stamp_ms: point.stamp_ms.max(time_ms), ..point };
     let context = TrialContext { time_ms, real_time, ..context };
-    let only = head.shards.first().copied().filter(|_| head.shards.len() == 1 && head.kind.is_final());
+    let only = only_shard(&head);
     writer.lock(Prepared { head, point, since_ms, locks, redo, growth, context });
     // No other shard can ask for the outcome, so it needs no record.
     if let Some((shard, prepared)) = only.and_then(|shard| Some((shard, writer.unlock(id)?))) {
@@ -138,6 +138,14 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     )
 }
 
+/// The shard of a transaction that has no other, and that ends with this prepare.
+fn only_shard(head: &PrepareHead) -> Option<meridian_topology::ShardId> {
+    match head.shards[..] {
+        [shard] if head.kind.is_final() => Some(shard),
+        _ => None,
+    }
+}
+
 #[expect(clippy::unnecessary_wraps, reason = "it ends a handler")]
 pub(super) fn answer(reply: &mut ReplyWriter<'_>, answer: &ParticipantReply<'_>) -> Outcome {
     reply.raw(&answer.encode());
@@ -147,7 +155,7 @@ pub(super) fn answer(reply: &mut ReplyWriter<'_>, answer: &ParticipantReply<'_>)
 /// Like [`try_records`] for a batch with scripts. Adds the keys of their calls to `locks`.
 fn try_with_scripts(
     writer: &mut Writer<'_>,
-    prepare: &Call<'_>,
+    prepare: &Record<'_>,
     &PrepareHead { id, kind, .. }: &PrepareHead,
     locks: &mut LockSet,
     replies: &mut Vec<u8>,
@@ -196,7 +204,7 @@ fn try_with_scripts(
 /// Fails if the records are malformed, or exceed the budget or the memory.
 fn try_records(
     writer: &mut Writer<'_>,
-    prepare: &Call<'_>,
+    prepare: &Record<'_>,
     kind: PrepareKind,
     replies: &mut Vec<u8>,
 ) -> Result<Result<Redo, TrialEnd>, ReplyError> {
@@ -267,7 +275,7 @@ fn wakes_before_its_end(writer: &mut Writer<'_>, records: &[u8]) -> bool {
 }
 
 /// Whether a record may write a key on which a client is blocked.
-fn wakes(writer: &mut Writer<'_>, call: &Call<'_>) -> bool {
+fn wakes(writer: &mut Writer<'_>, call: &Record<'_>) -> bool {
     let database = writer.database();
     let waiters = &writer.key_watch().waiters;
     let is_awaited = |key| waiters.is_awaited(database, call.head.db_index, key).then_some(());
@@ -379,7 +387,9 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         }
         TransactionOrder::Forget(ids) => {
             writer.meter().note((ids.len() * LISTED) as u64);
-            ids.iter().for_each(|id| drop(writer.transactions().committed.remove(id)));
+            for id in ids.iter() {
+                drop(writer.transactions().committed.remove(id));
+            }
             ParticipantReply::Done
         }
     };

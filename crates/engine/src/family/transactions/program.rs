@@ -9,7 +9,7 @@ use meridian_command::{
     Args, EngineCommand, ReplyError, ReplyWriter, Route,
     wire::{
         ChannelCounts, CopyAllowance, KeySelection, Once, ParticipantReply, ProgramResult, ReceiverCounts,
-        Record as Call, Records, RunHead, inner_batch, without_key,
+        Record, Records, RunHead, inner_batch, without_key,
     },
 };
 use meridian_topology::{Feature, Slot, slot_of};
@@ -26,7 +26,7 @@ use crate::{
     family::Outcome,
     fence,
     idempotency::{self, IdempotencyKey},
-    keyspace::{DB_COUNT, Reader, Record, ScratchStore, Writer},
+    keyspace::{DB_COUNT, Reader, ScratchStore, StoredKey, Writer},
     local::Local,
     random::Random,
     snapshot::{Input, decode_record, encode_record, put_bytes},
@@ -48,7 +48,7 @@ const ANSWER: u8 = u8::MAX - 1;
 const AWAITED: u8 = u8::MAX - 2;
 /// In the same place: the [names in a range](scans) follow.
 const SCANNED: u8 = u8::MAX - 3;
-/// In the same place: the [lag](lag_of) of the shard's expiries follows. From format 8 on.
+/// In the same place: the [lag](lag_of) of the shard's expiries follows.
 const LAG: u8 = u8::MAX - 4;
 
 /// `TX-FETCH head selection [allowance]`: replies with the selected keys, each as `db_index u8 | record` or as
@@ -102,7 +102,7 @@ fn fetch_selection(
     let lag_ms = lag_of(reader, head, &found)?;
     let large =
         found.iter().map(|(_, record)| *record).filter(|record| remote::stays(local, selection, record));
-    let remote_keys: BTreeSet<&[u8]> = large.map(Record::key).collect();
+    let remote_keys: BTreeSet<&[u8]> = large.map(StoredKey::key).collect();
     let mut scratch = None;
     let mut out = Vec::new();
     if lag_ms > 0 {
@@ -117,7 +117,7 @@ fn fetch_selection(
                 return Ok(None);
             }
             reader.meter().reserve(bytes)?;
-            // This includes the work of the home, which builds the value again.
+            // This includes the work of the host, which builds the value again.
             reader.meter().spend(tally::copying(bytes) + amount.elements * cost::ELEMENT)?;
             out.push(db_index);
             encode_record(&mut out, record);
@@ -174,7 +174,7 @@ fn awaited<'s>(
 ///
 /// # Errors
 /// Fails if the program would take live data for expired.
-fn lag_of(reader: &Reader<'_>, head: &RunHead, records: &[(u8, &Record)]) -> Result<u64, ReplyError> {
+fn lag_of(reader: &Reader<'_>, head: &RunHead, records: &[(u8, &StoredKey)]) -> Result<u64, ReplyError> {
     let now_ms = reader.now_ms();
     let lag_ms = head.time_ms.saturating_sub(now_ms);
     if lag_ms <= crate::RealTime::TOLERANCE_MS || !reader.format().has(Feature::RealTimes) {
@@ -192,7 +192,7 @@ fn lag_of(reader: &Reader<'_>, head: &RunHead, records: &[(u8, &Record)]) -> Res
 fn load(
     reader: &Reader<'_>,
     scratch: &mut ScratchStore,
-    (db_index, record): (u8, &Record),
+    (db_index, record): (u8, &StoredKey),
     head: &RunHead,
 ) -> Outcome {
     // As in a trial, only the work limits the copies: a value may be larger than a command's memory.
@@ -206,7 +206,7 @@ fn selected<'a>(
     reader: &Reader<'a>,
     selection: &KeySelection,
     is_here: impl Fn(&[u8]) -> bool,
-) -> Result<Vec<(u8, &'a Record)>, ReplyError> {
+) -> Result<Vec<(u8, &'a StoredKey)>, ReplyError> {
     let meter = reader.meter();
     let mut found = Vec::new();
     let mut inner = reader.again();
@@ -251,7 +251,7 @@ fn run_on(
     head: &RunHead,
     (given, fetched): (&KeySelection, &[u8]),
     receivers: Option<ReceiverCounts>,
-    call: &Call<'_>,
+    call: &Record<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
     let mut named = KeySelection::default();
@@ -262,7 +262,7 @@ fn run_on(
         return answer(reply, &ParticipantReply::Missing(&missing.encode()));
     }
     let mut scratch = reader.scratch(Once::of(call).map(|once| once.key));
-    let own = selected(reader, given, |key| head.owner(slot_of(key)) == head.home)?;
+    let own = selected(reader, given, |key| head.owner(slot_of(key)) == head.host)?;
     scratch.lag_ms = lag_of(reader, head, &own)?;
     for own in own {
         load(reader, &mut scratch, own, head)?;
@@ -324,13 +324,15 @@ fn execute(
     (keys, receivers): (ProgramKeys, Option<ReceiverCounts>),
     head: &RunHead,
     given: &KeySelection,
-    call: &Call<'_>,
+    call: &Record<'_>,
 ) -> Result<RunEnd, ReplyError> {
     // A run that is repeated must draw the same keys.
     let random = Random::new(head.id.number);
     let mut writer = scratch.writer(&random, reader.meter(), head.time_ms);
     writer.set_fill(head.fill);
-    receivers.into_iter().for_each(|counts| writer.give_receivers(counts));
+    for counts in receivers.into_iter() {
+        writer.give_receivers(counts);
+    }
     let full = || refuses(&writer, call).then_some(ReplyError::OUT_OF_MEMORY);
     if let Some(error) = fence::refusal(writer.fence(), writer.format(), None, call).or_else(full) {
         return Err(error);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::{
     Args, EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
-    wire::{self, ExecutionMode, Head, ProgramWrites, Record as Call, Records, RunHead},
+    wire::{self, ExecutionMode, Head, ProgramWrites, Record, Records, RunHead},
 };
 use meridian_topology::{ShardId, slot_of};
 
@@ -18,7 +18,7 @@ use crate::{
     engine::call::nested,
     family::Outcome,
     idempotency::{self, IdempotencyKey, IdempotencyRecord},
-    keyspace::{Record, Writer},
+    keyspace::{StoredKey, Writer},
     real_time::RealTime,
     snapshot::{Input, decode_record, encode_record},
     trial::{ANY_REPLY, Redo, RedoStep},
@@ -77,7 +77,7 @@ impl<'h> WriteSplitter<'h> {
     pub(super) fn new(
         head: &'h RunHead,
         meter: &'h Meter,
-        program: &Call<'_>,
+        program: &Record<'_>,
         lag_ms: u64,
     ) -> WriteSplitter<'h> {
         WriteSplitter {
@@ -126,7 +126,12 @@ impl<'h> WriteSplitter<'h> {
     }
 
     /// Appends the idempotency record of `call`, for every shard that a retry would ask in any cross-shard mode.
-    pub(super) fn add_answer(&mut self, call: &Call<'_>, name: &IdempotencyKey, answer: &IdempotencyRecord) {
+    pub(super) fn add_answer(
+        &mut self,
+        call: &Record<'_>,
+        name: &IdempotencyKey,
+        answer: &IdempotencyRecord,
+    ) {
         let mut encoded = Vec::new();
         idempotency::encode(&mut encoded, name, answer);
         let record = wire::record(EngineCommand::TxAnswer, &[&encoded]);
@@ -134,14 +139,16 @@ impl<'h> WriteSplitter<'h> {
             Route::AllShards | Route::SplitKeys => self.owners(call),
             _ => {
                 let first = call.keys().into_iter().find(|key| !key.is_empty());
-                [first.map_or(self.head.home, |key| self.head.owner(slot_of(key)))].into()
+                [first.map_or(self.head.host, |key| self.head.owner(slot_of(key)))].into()
             }
         };
-        shards.into_iter().for_each(|shard| self.add(shard, &record, [0, ANY_REPLY]));
+        for shard in shards.into_iter() {
+            self.add(shard, &record, [0, ANY_REPLY]);
+        }
     }
 
     /// Appends the attempts of a program to one share of its writes. A program without writes may run again.
-    pub(super) fn add_attempts(&mut self, program: &Call<'_>) {
+    pub(super) fn add_attempts(&mut self, program: &Record<'_>) {
         let Some(shard) = self.writes.keys().next().copied() else { return };
         attempt::records_of(program).for_each(|record| self.add(shard, &record, [0, ANY_REPLY]));
     }
@@ -156,7 +163,7 @@ impl<'h> WriteSplitter<'h> {
         redo: Redo,
         is_new_script: impl Fn(&[u8]) -> bool,
     ) -> Outcome {
-        let home = self.head.home;
+        let ownership = self.head.host;
         self.real_time = writer.time().real_time;
         // They are executed only once a command needs their results.
         let mut skipped = Vec::new();
@@ -168,18 +175,20 @@ impl<'h> WriteSplitter<'h> {
                     has_flushed_scripts |= call.head.command == EngineCommand::ScriptFlush;
                     if call.head.command == EngineCommand::ScriptLearn {
                         if has_flushed_scripts || is_new_script(&call.args()[1]) {
-                            self.add(home, record, [0, ANY_REPLY]);
+                            self.add(ownership, record, [0, ANY_REPLY]);
                         }
                     } else if !self.may_write {
                     } else if let Some(shards) = self.shards_of(&call) {
-                        shards.into_iter().for_each(|shard| self.add(shard, record, [*random, *reply]));
+                        for shard in shards.into_iter() {
+                            self.add(shard, record, [*random, *reply]);
+                        }
                         skipped.push((record.clone(), *random));
                     } else if let Some(reads) = call.by_stream() {
                         for read in Records::new(&reads).flatten() {
                             let shards = self.shards_of(&read).unwrap_or_default();
-                            shards
-                                .into_iter()
-                                .for_each(|shard| self.add(shard, read.bytes, [*random, ANY_REPLY]));
+                            for shard in shards.into_iter() {
+                                self.add(shard, read.bytes, [*random, ANY_REPLY]);
+                            }
                         }
                         skipped.push((record.clone(), *random));
                     } else {
@@ -196,7 +205,11 @@ impl<'h> WriteSplitter<'h> {
                     for effect in effects {
                         if let Effect::Published { shard, channel, payload, .. } = effect {
                             let args = [&[u8::from(*shard)][..], channel, payload];
-                            self.add(home, &wire::record(EngineCommand::TxPublish, &args), [0, ANY_REPLY]);
+                            self.add(
+                                ownership,
+                                &wire::record(EngineCommand::TxPublish, &args),
+                                [0, ANY_REPLY],
+                            );
                         }
                     }
                 }
@@ -208,7 +221,7 @@ impl<'h> WriteSplitter<'h> {
 
     /// Adds to the bytes that arrive at the target shard of RENAME or SMOVE. The run has not checked the memory for these
     /// commands, because on one shard they add no data.
-    fn note_arrival(&mut self, call: &Call<'_>, value_bytes: usize) {
+    fn note_arrival(&mut self, call: &Record<'_>, value_bytes: usize) {
         use EngineCommand as C;
         if let (C::Rename | C::Renamenx | C::Smove, Some(to)) = (call.head.command, call.args().get(1))
             && let Some(writes) = self.writes.get_mut(&self.head.owner(slot_of(to)))
@@ -220,7 +233,7 @@ impl<'h> WriteSplitter<'h> {
     }
 
     /// The shards that can each repeat a command on their own; `None` if it combines several.
-    fn shards_of(&self, call: &Call<'_>) -> Option<BTreeSet<ShardId>> {
+    fn shards_of(&self, call: &Record<'_>) -> Option<BTreeSet<ShardId>> {
         let spec = call.head.command.spec();
         let shards = self.owners(call);
         let has_one = shards.len() == 1 && spec.pattern_positions(&call.call().0).is_empty();
@@ -228,7 +241,7 @@ impl<'h> WriteSplitter<'h> {
     }
 
     /// The shards of a command's keys, or all for a command like FLUSHDB.
-    fn owners(&self, call: &Call<'_>) -> BTreeSet<ShardId> {
+    fn owners(&self, call: &Record<'_>) -> BTreeSet<ShardId> {
         match call.head.command.spec().route {
             Route::AllShards => self.head.slots.iter().map(|(_, shard)| *shard).collect(),
             _ => call.keys().into_iter().map(|key| self.head.owner(slot_of(key))).collect(),
@@ -236,7 +249,7 @@ impl<'h> WriteSplitter<'h> {
     }
 
     /// Appends the results of a command that `writer` has just executed.
-    fn add_results(&mut self, writer: &mut Writer<'_>, call: &Call<'_>, reply: &[u8]) -> Outcome {
+    fn add_results(&mut self, writer: &mut Writer<'_>, call: &Record<'_>, reply: &[u8]) -> Outcome {
         use EngineCommand as C;
         let db_index = call.head.db_index;
         let is_left = |end: &[u8]| end.eq_ignore_ascii_case(b"LEFT");
@@ -245,7 +258,7 @@ impl<'h> WriteSplitter<'h> {
                 self.add_for_key(C::Srem, db_index, &[from, member]);
                 self.add_for_key(C::Sadd, db_index, &[to, member]);
                 let reader = writer.reader();
-                let target = reader.stored(db_index, to).and_then(Record::collection::<Set>);
+                let target = reader.stored(db_index, to).and_then(StoredKey::collection::<Set>);
                 if let Some(expiry) =
                     target.filter(|set| set.expiring().is_some()).and_then(|set| set.expiry_of(member, 0))
                 {
@@ -270,7 +283,7 @@ impl<'h> WriteSplitter<'h> {
     /// # Errors
     /// Fails if later commands of the program could have other replies because of that.
     fn make_up_for_lag(&self, writer: &mut Writer<'_>, db_index: u8, key: &[u8]) -> Outcome {
-        let expires = |record: &Record| record.expiry().or(record.part_due_after(0)).is_some();
+        let expires = |record: &StoredKey| record.expiry().or(record.part_due_after(0)).is_some();
         if self.lag_ms == 0 || !writer.reader().stored(db_index, key).is_some_and(expires) {
             return Ok(());
         }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::{
     Args, EngineCommand, Limit, Merge, ReplyError, ReplyWriter, Route,
-    wire::{self, ExecutionMode, Head, KeySelection, Record as Call, Records, RunHead},
+    wire::{self, ExecutionMode, Head, KeySelection, Record, Records, RunHead},
 };
 
 pub(super) use moves::expiry_call;
@@ -22,7 +22,7 @@ use crate::{
     dispatch::{Handler, handler},
     engine::call::nested,
     family::Outcome,
-    keyspace::{Record, ScratchStore, Writer},
+    keyspace::{ScratchStore, StoredKey, Writer},
     local::Local,
     random::Random,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
@@ -67,7 +67,7 @@ struct TriedCall {
 }
 
 /// Whether a selected key stays at its shard. A scan of the whole database must find all keys in the scratch store.
-pub(super) fn stays(local: Local, selection: &KeySelection, record: &Record) -> bool {
+pub(super) fn stays(local: Local, selection: &KeySelection, record: &StoredKey) -> bool {
     !selection.covers_all
         && record.heap_size().bytes(local) > COPIED_BYTES_MAX
         && !selection.copied.contains(record.key())
@@ -206,11 +206,11 @@ pub(crate) fn answer(
     if spec.is_internal() || spec.route == Route::Script {
         return None;
     }
-    if let Some(read) = streams::one_by_one(writer, &Call::of(head, args.as_slice()), reply) {
+    if let Some(read) = streams::one_by_one(writer, &Record::of(head, args.as_slice()), reply) {
         return Some(read);
     }
     let remote = writer.transactions().remote.as_deref()?;
-    let keys = Call::of(head, args.as_slice()).keys();
+    let keys = Record::of(head, args.as_slice()).keys();
     if !keys.iter().any(|key| remote.keys.contains_key(*key)) {
         return None;
     }
@@ -221,7 +221,7 @@ pub(crate) fn answer(
         .or_else(|| move_element(writer, head, args.as_slice(), reply))
         .or_else(|| move_elements(writer, head, args.as_slice(), reply))
         .or_else(|| move_scored(writer, head, args.as_slice(), reply))
-        .or_else(|| pop_first(writer, &Call::of(head, args.as_slice()), reply));
+        .or_else(|| pop_first(writer, &Record::of(head, args.as_slice()), reply));
     let remote = writer.transactions().remote.as_deref_mut()?;
     let large = keys.into_iter().filter(|key| moved.is_none() && remote.keys.contains_key(*key));
     remote.to_copy.extend(large.map(<[u8]>::to_vec));
@@ -249,11 +249,15 @@ fn call_on(
     key.called.extend_from_slice(record);
     key.count += 1;
     key.is_written |= head.command.spec().is_write();
-    let tried = key.results.get(position).filter(|_| key.first_guess.is_none())?.clone();
+    if key.first_guess.is_some() {
+        return None;
+    }
+    let tried = key.results.get(position)?.clone();
     let random = random_of(remote.seed, position);
     writer.reader().add_lookups(tried.lookups);
     if let Some(error) = ReplyError::from_reply(&tried.reply) {
-        if let Some(limit) = Limit::from_number(tried.growth as u64).filter(|_| tried.work as u64 == REFUSED)
+        if let Some(limit) = Limit::from_number(tried.growth as u64)
+            && tried.work as u64 == REFUSED
         {
             return Some(Err(writer.meter().refuse(limit, error)));
         }
@@ -292,7 +296,7 @@ fn key_by_key(
     let mut count = 0;
     for own in args.chunks(step) {
         let mut one = Vec::new();
-        nested(writer, &Call::of(head, own), &mut one);
+        nested(writer, &Record::of(head, own), &mut one);
         if let Some(error) = ReplyError::from_reply(&one) {
             // The earlier keys must not stay changed.
             writer.stop_trial(&error);
@@ -309,7 +313,7 @@ fn key_by_key(
 }
 
 /// Runs a command with one key as a part of the client's, which counts no hit or miss and raises no `keymiss` event.
-fn call_quietly(writer: &mut Writer<'_>, call: &Call<'_>) -> Vec<u8> {
+fn call_quietly(writer: &mut Writer<'_>, call: &Record<'_>) -> Vec<u8> {
     let key = call.args().get(0).unwrap_or_default();
     let is_remote = writer.transactions().remote.as_ref().is_some_and(|remote| remote.keys.contains_key(key));
     if call.head.command == EngineCommand::Type && !is_remote && writer.reader().peek(key).is_none() {
@@ -321,10 +325,10 @@ fn call_quietly(writer: &mut Writer<'_>, call: &Call<'_>) -> Vec<u8> {
 }
 
 /// Runs LMPOP and the other pops on the first of their keys that exists. `None` for other commands.
-fn pop_first(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'_>) -> Option<Outcome> {
+fn pop_first(writer: &mut Writer<'_>, call: &Record<'_>, reply: &mut ReplyWriter<'_>) -> Option<Outcome> {
     let keys = call.is_pop().then(|| call.keys())?;
     let type_of = Head { command: EngineCommand::Type, ..call.head };
-    let found = keys.iter().find(|key| call_quietly(writer, &Call::of(type_of, &[key])) != b"+none\r\n");
+    let found = keys.iter().find(|key| call_quietly(writer, &Record::of(type_of, &[key])) != b"+none\r\n");
     let record = call.pop_from(found.or(keys.first())?)?;
     let mut popped = Vec::new();
     nested(writer, &Records::new(&record).next()?.ok()?, &mut popped);

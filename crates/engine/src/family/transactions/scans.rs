@@ -112,7 +112,9 @@ pub(crate) fn answer(
     reply.array(2);
     reply.bulk(if next == END { 0 } else { next }.to_string().as_bytes());
     reply.array(names.len());
-    names.iter().for_each(|name| reply.bulk(name));
+    for name in names.iter() {
+        reply.bulk(name);
+    }
     Ok(())
 }
 

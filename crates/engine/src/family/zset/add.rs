@@ -1,7 +1,6 @@
 //! Adds members to a sorted set or updates their scores: ZADD and ZINCRBY. GEOADD uses this code too.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_f64};
-use meridian_topology::Feature;
 
 use super::write_score;
 use crate::{
@@ -149,7 +148,7 @@ pub(in crate::family) fn add(
     pairs: &[(f64, &[u8])],
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    let expected = if writer.format().has(Feature::MeteredData) { pairs.len() } else { 0 };
+    let expected = crate::family::hash::expected_fields(writer, pairs.len());
     let add_all = |set: &mut SortedSet, settings: &EngineSettings| {
         set.expect(expected, settings);
         let mut tally = Tally::default();

@@ -8,7 +8,7 @@ mod source;
 use std::{cmp::Ordering, collections::BTreeMap};
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_f64};
-use source::Source;
+use meridian_topology::{Feature, Format};
 
 use super::{open_members, store, write_member};
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
     keyspace::{Reader, Writer},
     value::SortedSet,
 };
+use source::Source;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CombineOperation {
@@ -91,7 +92,7 @@ impl<'a> CombineCall<'a> {
         reader: &Reader<'a>,
         args: Args<'_>,
         command: EngineCommand,
-        is_legacy: bool,
+        format: Format,
     ) -> Result<CombineCall<'a>, ReplyError> {
         use EngineCommand as C;
         let operation = match command {
@@ -112,14 +113,14 @@ impl<'a> CombineCall<'a> {
         let with_scores = false;
         let limit = 0;
         let mut call = CombineCall { operation, sources: sources?, aggregate, with_scores, limit };
-        call.read_options(options, command, is_legacy)?;
+        call.read_options(options, command, format)?;
         if operation != CombineOperation::Difference {
             call.sources.sort_by_key(|(source, _)| source.len());
         }
         Ok(call)
     }
 
-    fn read_options(&mut self, mut rest: &[&[u8]], command: EngineCommand, is_legacy: bool) -> Outcome {
+    fn read_options(&mut self, mut rest: &[&[u8]], command: EngineCommand, format: Format) -> Outcome {
         use EngineCommand as C;
         let counts = command == C::Zintercard;
         let stores = matches!(command, C::Zunionstore | C::Zinterstore | C::Zdiffstore);
@@ -136,7 +137,7 @@ impl<'a> CombineCall<'a> {
                 && is(b"AGGREGATE")
                 && let [name, after @ ..] = after
             {
-                self.aggregate = aggregate(name, is_legacy)?;
+                self.aggregate = aggregate(name, format)?;
                 after
             } else if !stores && !counts && is(b"WITHSCORES") {
                 self.with_scores = true;
@@ -213,8 +214,8 @@ impl<'a> CombineCall<'a> {
     }
 }
 
-fn aggregate(name: &[u8], is_legacy: bool) -> Result<Aggregate, ReplyError> {
-    if !is_legacy && name.eq_ignore_ascii_case(b"COUNT") {
+fn aggregate(name: &[u8], format: Format) -> Result<Aggregate, ReplyError> {
+    if format.has(Feature::Redis88) && name.eq_ignore_ascii_case(b"COUNT") {
         return Ok(Aggregate::Count);
     }
     let known = [(&b"SUM"[..], Aggregate::Sum), (b"MIN", Aggregate::Least), (b"MAX", Aggregate::Greatest)];
@@ -228,7 +229,7 @@ fn answer(
     reply: &mut ReplyWriter<'_>,
     command: EngineCommand,
 ) -> Outcome {
-    let call = CombineCall::read(reader, args, command, reply.is_legacy())?;
+    let call = CombineCall::read(reader, args, command, reply.format())?;
     let mut members: Vec<(Vec<u8>, f64)> = call.combine().into_iter().collect();
     // The members are already in order, so a stable sort by score suffices. No score is NaN, and 0 must compare equal
     // to -0.
@@ -249,8 +250,7 @@ fn answer_stored(
 ) -> Outcome {
     let result = writer.reading(|reader| {
         let mut result = SortedSet::default();
-        for (member, score) in CombineCall::read(reader, args.from(1), command, reply.is_legacy())?.combine()
-        {
+        for (member, score) in CombineCall::read(reader, args.from(1), command, reply.format())?.combine() {
             result.set(&member, score, reader.settings());
         }
         Ok::<_, ReplyError>(result)
@@ -272,7 +272,7 @@ pub(crate) fn zdiff(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
 }
 
 pub(crate) fn zintercard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let call = CombineCall::read(reader, args, EngineCommand::Zintercard, reply.is_legacy())?;
+    let call = CombineCall::read(reader, args, EngineCommand::Zintercard, reply.format())?;
     let mut count = 0;
     call.intersect(|_, _| {
         count += 1;

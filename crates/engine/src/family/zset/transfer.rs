@@ -182,7 +182,10 @@ impl<'a> ScoredMove<'a> {
         let reader = writer.reader();
         let [from, to] = [self.source, self.destination]
             .map(|key| reader.stored(writer.db_index(), key)?.collection::<SortedSet>());
-        let Some(from) = from.filter(|_| self.source != self.destination) else { return Ok(Scored::new()) };
+        if self.source == self.destination {
+            return Ok(Scored::new());
+        }
+        let Some(from) = from else { return Ok(Scored::new()) };
         let moved = self.selection.of(&from, to.as_deref(), reader.format())?;
         let amount =
             Amount { elements: moved.len(), bytes: moved.iter().map(|(member, _)| member.len()).sum() };
@@ -197,7 +200,9 @@ impl<'a> ScoredMove<'a> {
         }
         tally::afford(moved.len() * (2 * RANKED + 2 * per_member) + 4 * tally::hashing(amount.bytes));
         writer.change(source, |set: &mut SortedSet, _| {
-            moved.iter().for_each(|(member, _)| _ = set.remove(member))
+            for (member, _) in moved.iter() {
+                _ = set.remove(member)
+            }
         })?;
         writer.record(source, |form| {
             _ = form.command(EngineCommand::Zrem).args(moved.iter().map(|(member, _)| &member[..]))
@@ -222,9 +227,9 @@ impl<'a> ScoredMove<'a> {
         if changed {
             writer.record(destination, |form| {
                 form.command(EngineCommand::Zadd);
-                moved
-                    .iter()
-                    .for_each(|(member, score)| _ = form.arg(shortest(*score).as_bytes()).arg(member));
+                for (member, score) in moved.iter() {
+                    _ = form.arg(shortest(*score).as_bytes()).arg(member)
+                }
             });
             writer.event(EventClass::SortedSet, "zadd", destination);
         }

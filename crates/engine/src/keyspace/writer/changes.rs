@@ -6,7 +6,7 @@ use std::sync::Arc;
 use meridian_command::{Args, EngineCommand};
 use meridian_topology::{SlotRange, have_slot, other_slots};
 
-use super::{Database, Key, Keyspace, Record, Writer};
+use super::{Database, Key, Keyspace, StoredKey, Writer};
 use crate::{
     budget::{Meter, tally},
     changes::{Recorder, ShortForm, price_of_value},
@@ -73,7 +73,7 @@ impl Writer<'_> {
         let db_index = self.db_index;
         self.recording(|changes, database, _| {
             let record = database.stored(db_index, key.place, key.bytes);
-            if let Some(collection) = record.and_then(Record::collection::<T>) {
+            if let Some(collection) = record.and_then(StoredKey::collection::<T>) {
                 changes.short_form(db_index, key.bytes, |form| write(form, &collection));
             }
         });
@@ -89,7 +89,7 @@ impl Writer<'_> {
         rename: impl FnOnce(&mut Self) -> R,
     ) -> R {
         let slot = from.place.slot;
-        let is_short = self.is_recording() && slot == to.place.slot && !self.database.home.lacks(slot);
+        let is_short = self.is_recording() && slot == to.place.slot && !self.database.ownership.lacks(slot);
         if !is_short {
             self.afford_record(from);
         }
@@ -164,7 +164,7 @@ impl Writer<'_> {
 
     /// The slots that this shard serves, and before them the number of their keys in the chosen numbered databases.
     fn served(&self, is_chosen: impl Fn(u8) -> bool) -> (usize, Vec<SlotRange>) {
-        let absent: Vec<SlotRange> = self.database.home.absent().iter().map(|(run, _)| run).collect();
+        let absent: Vec<SlotRange> = self.database.ownership.absent().iter().map(|(run, _)| run).collect();
         let slots = other_slots(&absent);
         let chosen = (0..DB_COUNT).filter(|db_index| is_chosen(*db_index));
         let keyspaces = chosen.filter_map(|db_index| self.database.keyspace(db_index));
@@ -220,7 +220,7 @@ impl Writer<'_> {
     }
 
     /// Removes the keys of these slots from the numbered database, and returns their records.
-    pub(crate) fn take_slots(&mut self, slots: &[SlotRange]) -> Vec<Record> {
+    pub(crate) fn take_slots(&mut self, slots: &[SlotRange]) -> Vec<StoredKey> {
         let tables = self.database.keyspace(self.db_index).into_iter().flat_map(Keyspace::tables);
         let records = tables.filter(|(slot, _)| have_slot(slots, *slot)).flat_map(|(_, table)| table.iter());
         let names: Vec<Box<[u8]>> = records.map(|(_, record)| record.key().into()).collect();

@@ -39,7 +39,7 @@ impl Writer<'_> {
         let limit = self.meter.limits().memory;
         let is_over =
             || waiters.bytes_of(self.database.id).saturating_add(Waiters::bytes_at_most(args)) > limit;
-        if self.meter.is_metering() && is_new && is_over() {
+        if self.meter.format().has(Feature::MeteredData) && is_new && is_over() {
             return Err(ReplyError::too_much_blocked(limit));
         }
         Ok(())
@@ -123,8 +123,8 @@ impl Writer<'_> {
         let contents = kept.iter().flatten().map(|keyspace| &**keyspace);
         let contents: Vec<&Keyspace> = contents.filter(|keyspace| keyspace.keys() > 0).collect();
         for db_index in [one, other] {
-            self.database.home.note(|| Change::Space { db_index });
-            self.database.home.begin_again(db_index);
+            self.database.ownership.note(|| Change::Space { db_index });
+            self.database.ownership.begin_again(db_index);
             self.shared.catalogs.mark_all(id, db_index);
             self.shared.touch_contents(id, db_index, &contents);
         }

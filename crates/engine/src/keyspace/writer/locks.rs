@@ -4,7 +4,7 @@ use std::mem;
 
 use meridian_command::{
     Args, CommandSpec, EngineCommand, Protocol, ReplyError,
-    wire::{Decision, Head, PreparePoint, Record as Call, Records, TransactionId},
+    wire::{Decision, Head, PreparePoint, Record, Records, TransactionId},
 };
 use meridian_topology::{DatabaseId, Feature};
 
@@ -26,7 +26,7 @@ const LOCK: usize = 60;
 const LACKS_DATA: ReplyError = ReplyError::new("ERR the script needs data of another shard");
 
 /// Whether a record has an `XREAD` from `$`.
-fn reads_new_entries(call: &Call<'_>) -> bool {
+fn reads_new_entries(call: &Record<'_>) -> bool {
     call.inner()
         .any(|one| one.head.command == EngineCommand::Xread && one.args().iter().any(|arg| arg == b"$"))
 }
@@ -48,18 +48,17 @@ impl Writer<'_> {
     }
 
     /// The locks of a record, if a transaction holds one of them.
-    fn contested(&self, call: &Call<'_>) -> Option<LockSet> {
+    fn contested(&self, call: &Record<'_>) -> Option<LockSet> {
         let locks = self.locks()?;
         let wanted = LockSet::of(call, self.format().has(Feature::Trials), &self.shared.placing);
         locks.oldest_holder(&wanted).map(|_| wanted)
     }
 
     /// Whether a command must wait for a lock instead of running. A prepare decides that itself.
-    pub(crate) fn meets_lock(&mut self, call: &Call<'_>) -> bool {
+    pub(crate) fn meets_lock(&mut self, call: &Record<'_>) -> bool {
         let wanted = (call.head.command != EngineCommand::TxPrepare).then(|| self.contested(call)).flatten();
-        self.shared.transactions.wait = wanted.map(|wanted| match reads_new_entries(call) {
-            true => LockWait::Urgent(wanted),
-            false => LockWait::Command(wanted),
+        self.shared.transactions.wait = wanted.map(|wanted| {
+            if reads_new_entries(call) { LockWait::Urgent(wanted) } else { LockWait::Command(wanted) }
         });
         self.waits_for_lock()
     }
@@ -150,9 +149,10 @@ impl Writer<'_> {
     pub(crate) fn drains_transactions(&mut self) -> bool {
         let is_drained = !self.shared.transactions.has_any(self.database.id);
         let locks = self.shared.transactions.of_mut(self.database.id);
-        match is_drained {
-            true => locks.end_claim(Claimant::SlotMove),
-            false => locks.claim(Claimant::SlotMove, &LockSet::whole(), self.time_ms),
+        if is_drained {
+            locks.end_claim(Claimant::SlotMove)
+        } else {
+            locks.claim(Claimant::SlotMove, &LockSet::whole(), self.time_ms)
         }
         is_drained
     }
@@ -172,10 +172,10 @@ impl Writer<'_> {
     }
 
     /// The locks that a prepare takes before its trial. If that runs scripts, their calls add further ones.
-    pub(crate) fn locks_to_prepare(&self, prepare: &Call<'_>, is_exclusive: bool) -> LockSet {
+    pub(crate) fn locks_to_prepare(&self, prepare: &Record<'_>, is_exclusive: bool) -> LockSet {
         let mut wanted = LockSet::default();
         let tries_scripts = prepare.manner.is_trial;
-        let names_empty = |call: Call<'_>| !call.has_script() && call.keys().contains(&&[][..]);
+        let names_empty = |call: Record<'_>| !call.has_script() && call.keys().contains(&&[][..]);
         let skips_empty = tries_scripts && !prepare.inner().any(names_empty);
         touches(prepare, true, &mut |touch| match touch {
             Touch::Beyond(Scope::Scripts) if tries_scripts => {}

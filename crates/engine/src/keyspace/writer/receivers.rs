@@ -72,7 +72,7 @@ impl Writer<'_> {
         self.receivers = Some(Box::new(ScriptReceivers { given, ..ScriptReceivers::default() }));
     }
 
-    /// The reply to a script's `PUBLISH` or `SPUBLISH`. It is 0 before format 8, and for a proxy of release 0.7.
+    /// The reply to a script's `PUBLISH` or `SPUBLISH`. It is 0 unless the format and the proxy count the receivers.
     ///
     /// # Errors
     /// Fails, and stops the trial, at a limit.

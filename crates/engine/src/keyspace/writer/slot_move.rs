@@ -4,20 +4,21 @@
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter, search::Catalog};
 use meridian_topology::{DatabaseId, Feature, Fence, Slot, SlotRange, have_slot, slot_of};
 
-use super::{Key, KeyLocation, Record, Writer, dues};
+use super::{Key, KeyLocation, StoredKey, Writer, dues};
 use crate::{
     budget::Meter,
     changes,
     dispatch::{Handler, handler},
     fence::RestoreProgress,
     idempotency::{IdempotencyKey, IdempotencyRecord, attempts::AttemptPages},
-    keyspace::{DB_COUNT, Keyspace, OwnSettings},
+    keyspace::{DB_COUNT, Keyspace, OwnSettings, before_change::Cause},
+    legacy::logged_move::{bytes_left, encode_changes},
     random::Random,
     rdb,
     real_time::{RealTime, Translation},
     slot_move::{
-        Change, CopyPosition, Home, HostingState, ImportProgress, SlotMoveItem, SlotMoveTail,
-        StreamStatistics, bytes_left, encode_changes, expiry_of, memory_left, put_clock,
+        Change, CopyPosition, HostingState, ImportProgress, Ownership, SlotMoveItem, SlotMoveTail,
+        StreamStatistics, expiry_of, put_clock,
     },
     snapshot::{CorruptSnapshot, Input},
     value::{Hash, Set, stream::Stream},
@@ -25,8 +26,8 @@ use crate::{
 
 impl Writer<'_> {
     /// The database's slot move state.
-    pub(crate) fn home(&mut self) -> &mut Home {
-        &mut self.database.home
+    pub(crate) fn ownership(&mut self) -> &mut Ownership {
+        &mut self.database.ownership
     }
 
     /// The fence that the shard enforces on the database.
@@ -58,17 +59,17 @@ impl Writer<'_> {
 
     /// Frees about `count` keys of slots that have moved away. Returns how many are left.
     pub(crate) fn free_hidden(&mut self, count: usize) -> usize {
-        let HostingState::Freeing(runs) = &self.database.home.standing else { return 0 };
+        let HostingState::Freeing(runs) = &self.database.ownership.standing else { return 0 };
         let left = self.free_slots(&runs.clone(), count);
         if left == 0 {
-            self.database.home.standing = HostingState::Here;
+            self.database.ownership.standing = HostingState::Here;
         }
         left
     }
 
     /// Frees about `count` keys of a streamed import, which begins again once none is left. Returns how many are left.
     pub(crate) fn free_imported(&mut self, count: usize) -> usize {
-        let HostingState::Importing(importing) = &self.database.home.standing else { return 0 };
+        let HostingState::Importing(importing) = &self.database.ownership.standing else { return 0 };
         if !matches!(importing.progress, ImportProgress::Streamed(_)) {
             return 0;
         }
@@ -100,13 +101,15 @@ impl Writer<'_> {
         }
         places.dedup();
         let freed = places.len();
-        places.into_iter().for_each(|place| self.put_place(place, Vec::new()));
+        for place in places.into_iter() {
+            self.put_place(place, Vec::new());
+        }
         freed
     }
 
     /// Stores the reply to a command with an idempotency key.
     pub(crate) fn keep_answer(&mut self, name: IdempotencyKey, answer: IdempotencyRecord) {
-        self.database.home.note(|| Change::Answer { key: name.shared_key() });
+        self.database.ownership.note(|| Change::Answer { key: name.shared_key() });
         if let Some(copy) = self.shared.copies.get_mut(&self.database.id) {
             copy.answered.push(name.shared_key());
         }
@@ -124,7 +127,7 @@ impl Writer<'_> {
     }
 
     fn set_copy_position(&mut self, position: CopyPosition) {
-        if let HostingState::Importing(importing) = &mut self.database.home.standing {
+        if let HostingState::Importing(importing) = &mut self.database.ownership.standing {
             importing.progress = ImportProgress::Streamed(position);
         }
     }
@@ -170,7 +173,7 @@ impl Writer<'_> {
                 SlotMoveItem::Space { db_index } => {
                     missing &= !(1 << db_index);
                     self.select(db_index);
-                    match &self.database.home.standing {
+                    match &self.database.ownership.standing {
                         HostingState::Importing(importing) if importing.joins => {
                             let runs = importing.runs.clone();
                             self.free_runs(&runs, usize::MAX);
@@ -179,21 +182,14 @@ impl Writer<'_> {
                     }
                 }
                 SlotMoveItem::Place { db_index, place, records } => {
-                    self.select(db_index);
-                    let expiring = records
-                        .iter()
-                        .filter(|record| !translation.is_identity() && dues(record) != [None; 2]);
-                    let expiring: Vec<Box<[u8]>> = expiring.map(|record| record.key().into()).collect();
-                    self.put_place(place, records);
-                    for key in expiring {
-                        self.map_expiries(db_index, &key, |at_ms| translation.of(at_ms));
-                    }
+                    self.import_place(db_index, place, records, translation);
                 }
                 SlotMoveItem::Answer(name, answer) => {
                     let name = IdempotencyKey::new(self.database.id, name.key());
-                    match self.format().has(Feature::SplitIdempotency) {
-                        true => self.shared.answers.merge(name, answer, self.time_ms),
-                        false => self.shared.answers.keep(name, answer),
+                    if self.format().has(Feature::SplitIdempotency) {
+                        self.shared.answers.merge(name, answer, self.time_ms)
+                    } else {
+                        self.shared.answers.keep(name, answer)
                     }
                 }
                 SlotMoveItem::Command { time_ms, call } if !is_missing(call.head.db_index) => {
@@ -214,9 +210,12 @@ impl Writer<'_> {
                 SlotMoveItem::Piece { db_index, key, expiry, is_first, payload } if !is_missing(db_index) => {
                     let translate = |at_ms| translation.of(at_ms);
                     let piece = changes::decode(payload)?.map_expiries(translate);
-                    self.replaying(db_index, 0, |writer| match is_first {
-                        true => changes::restore(writer, writer.key(key), piece, expiry.map(translate)),
-                        false => rdb::extend(writer, writer.key(key), &piece),
+                    self.replaying(db_index, 0, |writer| {
+                        if is_first {
+                            changes::restore(writer, writer.key(key), piece, expiry.map(translate))
+                        } else {
+                            rdb::extend(writer, writer.key(key), &piece)
+                        }
                     })?;
                 }
                 SlotMoveItem::Statistics { db_index, key, statistics } if !is_missing(db_index) => {
@@ -224,7 +223,7 @@ impl Writer<'_> {
                         writer.set_statistics(writer.key(key), &statistics)
                     })?;
                 }
-                SlotMoveItem::Catalog(encoded) if !self.database.home.is_served() => {
+                SlotMoveItem::Catalog(encoded) if !self.database.ownership.is_served() => {
                     self.take_catalog(encoded).map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
                 }
                 _ => {}
@@ -251,7 +250,7 @@ impl Writer<'_> {
     pub(crate) fn map_expiries(&mut self, db_index: u8, name: &[u8], convert: impl Fn(u64) -> u64) {
         self.replaying(db_index, 0, |writer| {
             let key = writer.key(name);
-            if let Some(at_ms) = writer.find(key).and_then(Record::expiry) {
+            if let Some(at_ms) = writer.find(key).and_then(StoredKey::expiry) {
                 writer.set_expiry(key, Some(convert(at_ms)));
             }
             // Each fails for the other types.
@@ -288,14 +287,29 @@ impl Writer<'_> {
         changed.map(drop)
     }
 
+    /// Imports the keys of a location, and converts their expiries.
+    fn import_place(
+        &mut self,
+        db_index: u8,
+        place: KeyLocation,
+        records: Vec<StoredKey>,
+        translation: Translation,
+    ) {
+        self.select(db_index);
+        let expiring =
+            records.iter().filter(|record| !translation.is_identity() && dues(record) != [None; 2]);
+        let expiring: Vec<Box<[u8]>> = expiring.map(|record| record.key().into()).collect();
+        self.put_place(place, records);
+        for key in expiring {
+            self.map_expiries(db_index, &key, |at_ms| translation.of(at_ms));
+        }
+    }
+
     /// Replaces the keys at a location with `records`.
-    fn put_place(&mut self, place: KeyLocation, records: Vec<Record>) {
+    fn put_place(&mut self, place: KeyLocation, records: Vec<StoredKey>) {
         let id = self.database.id;
         let db_index = self.db_index;
-        if !self.shared.walks.is_empty() {
-            let table = self.database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
-            self.shared.walks.before_write(id, db_index, place, table);
-        }
+        self.shared.before_change(self.database, db_index, place, Cause::Import(&records));
         loop {
             let table = self.database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
             let found = table.and_then(|table| {
@@ -306,7 +320,6 @@ impl Writer<'_> {
             let taken = found.and_then(|position| keyspace?.take(place.slot, position));
             let Some(record) = taken else { break };
             self.reindex(place, dues(&record), [None; 2]);
-            self.shared.catalogs.before_write(id, db_index, record.key(), || Some(&record));
             self.shared.catalogs.mark(id, db_index, record.key());
             self.shared.lazy_free.add(record);
         }
@@ -316,7 +329,6 @@ impl Writer<'_> {
             let position =
                 table.map_or(Err(Default::default()), |table| table.locate(place.hash, record.key()));
             let Err(position) = position else { continue };
-            self.shared.catalogs.before_write(id, db_index, record.key(), || None);
             self.shared.catalogs.mark(id, db_index, record.key());
             self.access.put_in(&record, self.time_ms);
             self.database.keyspace_or_new(db_index).put(place, position, record);
@@ -358,12 +370,9 @@ impl Writer<'_> {
     /// The approximate size of [`Writer::rest`] in bytes; counting stops once it exceeds `enough`. Returns 0 unless
     /// the database's slots are being copied to another shard.
     pub(crate) fn bytes_left(&self, have: u64, enough: usize) -> usize {
-        match &self.database.home.standing {
-            HostingState::Moving(change_log) if !self.format().has(Feature::LayoutIndependence) => {
-                memory_left(self.database, change_log, have)
-            }
+        match &self.database.ownership.standing {
             HostingState::Moving(change_log) => {
-                bytes_left(self.database, &self.shared.answers, change_log, have, enough)
+                bytes_left(self.database, &self.shared.answers, change_log, have, enough, self.format())
             }
             _ => 0,
         }
@@ -371,15 +380,17 @@ impl Writer<'_> {
 
     /// Removes the blocked clients and watches that name a key of a slot which is not served here.
     pub(crate) fn end_waits_on_absent_slots(&mut self) {
-        let home = &self.database.home;
-        self.shared.key_watch.end_some(self.shared.format, self.database.id, |key| home.lacks(slot_of(key)));
+        let ownership = &self.database.ownership;
+        self.shared
+            .key_watch
+            .end_some(self.shared.format, self.database.id, |key| ownership.lacks(slot_of(key)));
     }
 
     /// Encodes the final state that the target needs to serve the closed slots. Also removes the blocked clients and
     /// watches for their keys from this shard.
     pub(crate) fn rest(&mut self, have: u64) -> Vec<u8> {
         let id = self.database.id;
-        let HostingState::Closed(change_log) = &self.database.home.standing else { return Vec::new() };
+        let HostingState::Closed(change_log) = &self.database.ownership.standing else { return Vec::new() };
         let goes = |key: &[u8]| have_slot(&change_log.runs, slot_of(key));
         self.shared.key_watch.end_some(self.shared.format, id, goes);
         let mut settings = Vec::new();
@@ -438,7 +449,7 @@ impl Writer<'_> {
             self.set_max_work(rest.max_work);
         }
         // The shard of slot 0 decides on the catalog, and the source may have an older copy.
-        if !joins || self.database.home.hides(Slot::default()) {
+        if !joins || self.database.ownership.hides(Slot::default()) {
             self.take_catalog(rest.catalog)?;
         }
         if joins {

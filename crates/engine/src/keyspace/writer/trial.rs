@@ -9,7 +9,7 @@ use meridian_command::{
 };
 use meridian_topology::{Feature, Format};
 
-use super::{Database, Fill, Key, Placing, Record, StoreContext, Writer, key_watch::Contents};
+use super::{Database, Fill, Key, Placing, StoreContext, StoredKey, Writer, key_watch::Contents};
 use crate::{
     budget::tally,
     changes::Recorder,
@@ -95,8 +95,8 @@ impl Writer<'_> {
         self.shared.scripts.running.set_logged(is_running.then_some(self.database.id));
     }
 
-    /// Whether a script or a transaction needs a trial, and none is running. From format 7 on, every one that `may_write`
-    /// does, because a limit may stop it.
+    /// Whether a script or a transaction needs a trial, and none is running. Every one that `may_write` does, because a
+    /// limit may stop it.
     #[inline]
     pub(crate) fn wants_trial(&self, may_write: bool) -> bool {
         let format = self.format();
@@ -162,7 +162,9 @@ impl Writer<'_> {
         if let Some(scripts) = scripts {
             *self.shared.scripts.of_mut(self.database.id) = scripts;
         }
-        loaded.iter().for_each(|one| self.shared.scripts.of_mut(self.database.id).unload(one));
+        for one in loaded.iter() {
+            self.shared.scripts.of_mut(self.database.id).unload(one);
+        }
         let Some(reason) = stop else { return Ok(redo) };
         (self.shared.changed, self.database.counts.changes) = (false, changes);
         self.report = ScriptReport::of_stop(self.report.stop.take());
@@ -287,7 +289,7 @@ impl Writer<'_> {
             tally::commit();
             tally::charge(KEEP_KEY);
             trial.undo.keep_key(self.database, self.db_index, key.place, key.bytes, |original| {
-                let empty = Record::string(key.bytes, &[], StringForm::Auto, original.expiry());
+                let empty = StoredKey::string(key.bytes, &[], StringForm::Auto, original.expiry());
                 empty.set_used(original.used());
                 empty
             });

@@ -87,9 +87,10 @@ impl<R: Read> RdbFile<R> {
         let key = rest.key.clone();
         let expires_at = rest.expires_at;
         self.rest = (!is_last).then_some(rest);
-        Ok(match is_first && is_last {
-            true => RdbItem::Key { key, payload, expires_at },
-            false => RdbItem::Piece { key, payload, expires_at, is_last },
+        Ok(if is_first && is_last {
+            RdbItem::Key { key, payload, expires_at }
+        } else {
+            RdbItem::Piece { key, payload, expires_at, is_last }
         })
     }
 }

@@ -1,5 +1,7 @@
 //! Operations that treat an array as a ring buffer, in which the last position wraps around to the first.
 
+use meridian_topology::{Feature, Format};
+
 use super::{Array, CELL};
 use crate::budget::tally;
 
@@ -42,14 +44,14 @@ impl Array {
     }
 
     /// The index `back` positions before the newest write at the insert cursor, wrapping from index 0 to the highest
-    /// occupied index. Counts from the end of the array if there was no such write or, with `is_legacy`, if that
+    /// occupied index. Counts from the end of the array if there was no such write or, without [`Feature::Redis88`], if that
     /// write's index is beyond the end.
-    pub(crate) fn index_before_newest(&self, back: u64, is_legacy: bool) -> u64 {
+    pub(crate) fn index_before_newest(&self, back: u64, format: Format) -> u64 {
         let len = self.len();
         let newest = self
             .next
             .checked_sub(1)
-            .filter(|index| *index < len || !is_legacy)
+            .filter(|index| *index < len || format.has(Feature::Redis88))
             .unwrap_or(len.saturating_sub(1));
         if back <= newest { newest - back } else { len - (back - newest) }
     }

@@ -69,7 +69,9 @@ pub(super) fn merge(bytes: &[u8], registers: &mut [u8]) -> Result<(), Fault> {
     let mut read = 0;
     for run in runs(bytes) {
         let (covered, behind) = rest.split_at_mut_checked(run.len).ok_or(Fault::Corrupt)?;
-        covered.iter_mut().for_each(|register| *register = (*register).max(run.value));
+        for register in covered.iter_mut() {
+            *register = (*register).max(run.value);
+        }
         (rest, read) = (behind, read + run.bytes);
     }
     if rest.is_empty() && read == bytes.len() { Ok(()) } else { Err(Fault::Corrupt) }

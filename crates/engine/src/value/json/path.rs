@@ -11,9 +11,11 @@ mod parse;
 
 use std::borrow::Cow;
 
+use meridian_command::ReplyError;
+use meridian_topology::Feature;
+
 use evaluate::{VISITS_LOCATED_MAX, VISITS_MAX, Walk};
 use filter::Filter;
-use meridian_command::ReplyError;
 pub(crate) use parse::PathFault;
 
 use super::{Json, Location};
@@ -22,10 +24,10 @@ use crate::budget::Meter;
 /// The maximum nesting depth of brackets, parentheses and filters.
 const NESTING_MAX: usize = 64;
 
-/// Whether an oversized path or regular expression is an error: in a client's command from format 6 on. The replay of an
-/// archive has no budget, and must accept the paths of every format. Within the limits, all formats select the same values.
+/// Whether an oversized path or regular expression is an error: in a client's command. The replay of an archive has no
+/// budget, and must accept the paths of every format. Within the limits, all formats select the same values.
 fn is_limited(meter: &Meter) -> bool {
-    meter.is_metering() && meter.is_enforced()
+    meter.format().has(Feature::MeteredData) && meter.is_enforced()
 }
 
 /// A parsed path.
@@ -107,8 +109,8 @@ impl Path {
         Path { steps: Vec::new(), legacy: true, text: "$".to_owned() }
     }
 
-    /// Whether the path uses the legacy syntax.
-    pub(crate) fn is_legacy(&self) -> bool {
+    /// Whether the path uses the syntax that RedisJSON calls legacy.
+    pub(crate) fn has_dot_syntax(&self) -> bool {
         self.legacy
     }
 

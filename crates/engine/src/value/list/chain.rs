@@ -324,7 +324,8 @@ impl ChainNode {
         let mut index = 0;
         let mut bytes = 0;
         self.items.retain(|items| {
-            let gone = items.next().filter(|_| goes(index));
+            let item = items.next();
+            let gone = if item.is_some() && goes(index) { item } else { None };
             index += 1;
             bytes += gone.map_or(0, listpack_entry_bytes);
             self.count -= usize::from(gone.is_some());

@@ -1,8 +1,8 @@
 //! The snapshot encoding of a stream: the metadata that cannot be derived from the nodes, the nodes verbatim, and then
 //! the groups.
 //!
-//! Format 5 adds its state through spare bits of the flags byte in a group's header, so a stream without such state
-//! encodes exactly as older versions expect. The idempotent producers follow the groups, as a pseudo-group with a
+//! Producers and released entries use spare bits of the flags byte in a group's header, so a stream without them has no
+//! bytes for them. The idempotent producers follow the groups, as a pseudo-group with a
 //! group header.
 
 use super::{ConsumerGroup, Owner, Pending, Producers, Stream, StreamId, node::StreamNode};

@@ -5,6 +5,8 @@ use std::{
     ops::Bound,
 };
 
+use meridian_topology::{Feature, Format};
+
 use super::{StreamId, price_of_name};
 use crate::{budget::tally, value::shared_map::SharedMap};
 
@@ -96,10 +98,9 @@ impl Pending {
         matches!(self.owner, Owner::Released(_))
     }
 
-    /// The delivery count after one more delivery. The marker value of XNACK FATAL is preserved, except in log entries
-    /// before format 5.
-    pub(crate) fn next_delivery(deliveries: u64, is_legacy: bool) -> u64 {
-        deliveries.wrapping_add(u64::from(is_legacy || deliveries != Pending::FATAL))
+    /// The delivery count after one more delivery. The marker value of XNACK FATAL is preserved.
+    pub(crate) fn next_delivery(deliveries: u64, format: Format) -> u64 {
+        deliveries.wrapping_add(u64::from(deliveries != Pending::FATAL || !format.has(Feature::Redis88)))
     }
 
     pub(crate) const FATAL: u64 = i64::MAX as u64;
@@ -277,12 +278,12 @@ impl ConsumerGroup {
     }
 
     /// Records another delivery of a pending entry to its current owner.
-    pub(crate) fn redeliver(&mut self, id: StreamId, now_ms: u64, is_legacy: bool) {
+    pub(crate) fn redeliver(&mut self, id: StreamId, now_ms: u64, format: Format) {
         tally::charge(2 * SEARCH);
         if let Some(pending) = self.pending.get_mut(&id) {
             let before = *pending;
             pending.delivered_ms = now_ms;
-            pending.deliveries = Pending::next_delivery(pending.deliveries, is_legacy);
+            pending.deliveries = Pending::next_delivery(pending.deliveries, format);
             let after = *pending;
             self.note_time(id, Some(before), Some(after));
         }
@@ -304,7 +305,9 @@ impl ConsumerGroup {
 
     /// Takes entries out of the claim order. They stay pending.
     pub(super) fn drop_from_claim_order(&mut self, entries: &[(StreamId, Pending)]) {
-        entries.iter().for_each(|(id, pending)| self.note_time(*id, Some(*pending), None));
+        for (id, pending) in entries.iter() {
+            self.note_time(*id, Some(*pending), None);
+        }
     }
 
     /// Puts the pending entries from `first` on back into the claim order.

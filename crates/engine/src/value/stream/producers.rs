@@ -115,7 +115,7 @@ impl Producers {
         let message = Name::from(message);
         own.entries.insert(Arc::clone(&message), entry);
         own.by_age.insert((entry, Arc::clone(&message)));
-        let oldest = own.by_age.first().filter(|_| own.by_age.len() as u64 > self.size_max).cloned();
+        let oldest = if own.by_age.len() as u64 > self.size_max { own.by_age.first().cloned() } else { None };
         self.bytes += ID_BYTES + message.len();
         self.by_age.insert((entry, name, message));
         if let Some((_, oldest)) = oldest {

@@ -45,9 +45,12 @@ impl RestoreRun<'_> {
             let finder = &self.finder().await?;
             let choice = Choice { backups: &backups, point: None, finder, options: &options };
             if let Some(result) = unless_pruned(self.attempt(choice).await, &mut retry).await {
-                missing.into_iter().for_each(|(name, failure)| self.report.failed(&name, failure));
+                for (name, failure) in missing.into_iter() {
+                    self.report.failed(&name, failure);
+                }
                 result?;
-                return match id.filter(|_| options.is_whole_cluster) {
+                let id = if options.is_whole_cluster { id } else { None };
+                return match id {
                     Some(id) => self.restore_settings(&id, cluster.as_ref()).await,
                     None => Ok(()),
                 };

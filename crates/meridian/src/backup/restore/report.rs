@@ -63,10 +63,10 @@ impl RestoreReport {
         if let Err(failure) = part.held.iter().flatten().try_for_each(|line| self.say(line)) {
             self.unprinted = Some(failure);
         }
-        for (field, value) in
-            part.summary.as_object().into_iter().flatten().filter(|_| self.databases.is_empty())
-        {
-            self.summary[field] = value.clone();
+        if self.databases.is_empty() {
+            for (field, value) in part.summary.as_object().into_iter().flatten() {
+                self.summary[field] = value.clone();
+            }
         }
         self.databases.extend(part.databases);
         self.failures.extend(part.failures);
@@ -163,9 +163,12 @@ impl RestoreReport {
     pub(super) fn finish(mut self) -> Result<(), Failure> {
         let time =
             self.time_ms.map(|time_ms| format!(", with --at {}", format_time(time_ms))).unwrap_or_default();
-        let advised = |failure: Failure| match self.is_unfinished {
-            true => failure.with_advice(&format!("to finish the restore, repeat the command{time}")),
-            false => failure,
+        let advised = |failure: Failure| {
+            if self.is_unfinished {
+                failure.with_advice(&format!("to finish the restore, repeat the command{time}"))
+            } else {
+                failure
+            }
         };
         if self.databases.is_empty() && self.skipped.is_empty() && self.failures.len() == 1 {
             return Err(advised(self.failures.remove(0).1));
@@ -234,8 +237,6 @@ fn restored_json(restored: &RestoredDatabase) -> Value {
         "expired": counts.expired,
         "kept": counts.kept,
         "earlier": counts.earlier,
-        // A restore evicts nothing. Programs for 0.6 read the field.
-        "evicted": 0,
         "libraries": counts.libraries,
         "users": users.added,
         "users_left_out": users.left_out,

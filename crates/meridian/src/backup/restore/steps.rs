@@ -103,7 +103,7 @@ impl<'r> RestoreRun<'r> {
 
     /// Ends the command in the cluster map if all its databases are restored, and prints the rest of the report.
     pub(super) async fn end(self) -> Result<(), Failure> {
-        let request = self.request.filter(|_| !self.report.has_failures());
+        let request = if !self.report.has_failures() { self.request } else { None };
         // With an exit code of 1, a repetition might overwrite the databases if the change was applied after all.
         if let Some((connection, request)) = self.connection.get().zip(request)
             && let Err(error) = end_restore(&connection.cluster, request).await
@@ -282,8 +282,8 @@ impl<'r> RestoreRun<'r> {
         // A relative time is another one in the next run. So is the latest, which only a database that stays open must keep.
         let keeps_latest =
             options.is_latest && (arguments.missing || arguments.replace) && arguments.databases.len() == 1;
-        if let Some(time_ms) =
-            time_ms.filter(|_| keeps_latest || matches!(arguments.at, Some(PointInTime::At(_))))
+        if let Some(time_ms) = time_ms
+            && (keeps_latest || matches!(arguments.at, Some(PointInTime::At(_))))
         {
             self.report.fix_time(time_ms);
         }
@@ -293,9 +293,10 @@ impl<'r> RestoreRun<'r> {
                 if let Some(node) = stop.run_until_cancelled(connection.live_node()).await {
                     restore.audit_node = node;
                 }
-                let restored = match stop.is_cancelled() {
-                    true => Err(BackupError::Interrupted),
-                    false => restore.run(task, stop).await,
+                let restored = if stop.is_cancelled() {
+                    Err(BackupError::Interrupted)
+                } else {
+                    restore.run(task, stop).await
                 };
                 progress.clear();
                 match restored {

@@ -92,9 +92,10 @@ impl DatabaseRun<'_> {
         let name = database.name.clone();
         if let Err(failure) = self.restore_latest(database).await {
             let failure = Failure::running(format!("{name}: {failure}"));
-            match self.run.stop.is_cancelled() {
-                true => self.run.report.unfinished(&name, failure),
-                false => self.run.report.failed(&name, failure),
+            if self.run.stop.is_cancelled() {
+                self.run.report.unfinished(&name, failure)
+            } else {
+                self.run.report.failed(&name, failure)
             }
         }
         self.run.report

@@ -67,9 +67,10 @@ impl ShardReport {
         let answer = answer.map_err(|reason| reasons.push(reason)).unwrap_or_default();
         let mut groups: BTreeMap<&[u8], Vec<u64>> = BTreeMap::new();
         for replica in &answer.replicas {
-            match replica.digest.is_empty() {
-                true => reasons.push(format!("node {}: {}", replica.node, replica.error)),
-                false => groups.entry(&replica.digest).or_default().push(replica.node),
+            if replica.digest.is_empty() {
+                reasons.push(format!("node {}: {}", replica.node, replica.error))
+            } else {
+                groups.entry(&replica.digest).or_default().push(replica.node)
             }
         }
         if answer.replicas.len() == 1 {

@@ -7,7 +7,7 @@ use meridian_admin::{ClusterClient, NodeClient, schedule::ScheduleChange, spec::
 use meridian_proto::{admin::InspectRequest, convert::bytes_of_u128};
 use meridian_rt::net::sha256;
 use meridian_topology::{
-    AdminRole, ClusterMap, ClusterSettings, DatabaseChange, Feature, NodeState, Region, RegionEndpoints,
+    AdminRole, ClusterMap, ClusterSettings, DatabaseChange, NodeState, Region, RegionEndpoints,
 };
 
 use super::machines::Members;
@@ -51,7 +51,9 @@ pub(super) async fn apply(
         ("no memory limit is set", once(seed, map, "maxmemory", "", limit_memory(connection, map)).await),
         ("the endpoints are not set", set_endpoints(seed, map, settings).await),
     ];
-    if let Some(home) = settings.default_home.as_ref().filter(|_| absent.is_empty()) {
+    if let Some(home) = settings.default_home.as_ref()
+        && absent.is_empty()
+    {
         let set = once(seed, map, "default_home", home, set_default_home(connection, map, home));
         outcomes.push(("no default home is set", set.await));
     }
@@ -96,9 +98,7 @@ async fn once(
         return Ok(());
     }
     Box::pin(offer).await?;
-    if map.format.has(Feature::ClusterSettings) {
-        apply_change(seed, DatabaseChange::Setting { name, value: Some(record) }).await?;
-    }
+    apply_change(seed, DatabaseChange::Setting { name, value: Some(record) }).await?;
     Ok(())
 }
 

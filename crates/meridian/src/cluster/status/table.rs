@@ -113,7 +113,9 @@ fn blockers(view: &ClusterStatus) -> String {
         };
     };
     let mut by_remedy: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    blockers.iter().for_each(|blocker| by_remedy.entry(&blocker.remedy).or_default().push(&blocker.text));
+    for blocker in blockers.iter() {
+        by_remedy.entry(&blocker.remedy).or_default().push(&blocker.text);
+    }
     let mut text = String::new();
     for (remedy, all) in by_remedy {
         text.push('\n');
@@ -132,11 +134,10 @@ fn consistency(view: &ClusterStatus) -> String {
     for shard in view.shards.iter().filter(|shard| shard.consistency == ShardConsistency::Diverged) {
         let name = &shard.name;
         let nodes = shard.diverged.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
-        let remedy = match shard.repairing {
-            true => "They are being rebuilt".to_owned(),
-            false => {
-                format!("See `meridian check --shard {name} --keys`, and choose with `--repair --from NODE`")
-            }
+        let remedy = if shard.repairing {
+            "They are being rebuilt".to_owned()
+        } else {
+            format!("See `meridian check --shard {name} --keys`, and choose with `--repair --from NODE`")
         };
         text += &format!(
             "\nshard {name}: the replicas on these nodes differ from the others: {nodes}. {remedy}\n"

@@ -112,9 +112,12 @@ fn advertised(
 /// # Errors
 /// Fails if an address is in use, is given twice, or does not belong to this machine.
 pub(super) async fn listen(config: &Config) -> Result<ListenAddresses, Failure> {
-    let at = async |setting: &str, address: &String| match address.is_empty() {
-        true => Ok(Vec::new()),
-        false => sockets::available(&sockets::resolve(setting, address).await?).await,
+    let at = async |setting: &str, address: &String| {
+        if address.is_empty() {
+            Ok(Vec::new())
+        } else {
+            sockets::available(&sockets::resolve(setting, address).await?).await
+        }
     };
     let mut named = Vec::new();
     for listener in config.named_listeners() {

@@ -133,7 +133,7 @@ fn only_one_key_or_a_quota_that_fits_keeps_a_large_database_from_being_split() {
             name: "db1".into(),
             limits: Some(limits)
         })));
-        let objection_by_size = objection("big_key").filter(|_| big_key);
+        let objection_by_size = if big_key { objection("big_key") } else { None };
         model.commands =
             Commands { objection: objection_by_size, hazard: objection("crossing"), ..Commands::default() };
         model.run(45, |_, _| sized(40 * GB));

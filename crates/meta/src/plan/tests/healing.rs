@@ -44,7 +44,7 @@ fn elect(map: &mut ClusterMap, known: &NodeFacts) {
         let alive = alive(&voters, *shard, known);
         let majority = alive.len() > voters.len() / 2;
         let leader = info.leader_hint.filter(|leader| alive.contains(leader));
-        info.leader_hint = leader.or(alive.first().copied()).filter(|_| majority);
+        info.leader_hint = if majority { leader.or(alive.first().copied()) } else { None };
     }
 }
 
@@ -208,7 +208,7 @@ proptest! {
         }
         for (id, state) in &states {
             let others = map.nodes.values().any(|node| node.id.0 != *id && node.state == NodeState::Active);
-            if let Some(node) = map.nodes.get_mut(&NodeId(*id)).filter(|_| others) {
+            if let Some(node) = map.nodes.get_mut(&NodeId(*id)) && others {
                 node.state = *state;
             }
         }

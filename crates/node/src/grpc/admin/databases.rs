@@ -22,10 +22,7 @@ use meridian_topology::{
 use tonic::Status;
 
 use super::nodes::check_cluster;
-use crate::{
-    grpc::{access::GrpcCaller, window},
-    member::Member,
-};
+use crate::{grpc::access::GrpcCaller, member::Member};
 
 /// Whether a request only reports the progress of a live migration or a job. The audit log omits these.
 pub(super) fn is_report(request: &ChangeDatabaseRequest) -> bool {
@@ -227,7 +224,6 @@ pub(super) async fn list(
     request: ListDatabasesRequest,
 ) -> Result<ListDatabasesResponse, Status> {
     check_cluster(member, &request.cluster)?;
-    window::check(!request.name.is_empty() || request.limit > 0)?;
     if let Some(control) = member.control()
         && control.group().leadership().borrow().ready
     {

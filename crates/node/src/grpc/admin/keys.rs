@@ -12,9 +12,10 @@ use crate::{encryption, member::Member, node::NodeProcess};
 /// Rejects a call that was meant for another node, whose address this one may have taken over.
 pub(super) fn check_target(member: &Member, cluster: &[u8], node: u64) -> Result<(), Status> {
     known_cluster(member, cluster)?;
-    match node == member.id.0 {
-        true => Ok(()),
-        false => Err(Status::failed_precondition(format!("this is node {}, not node {node}", member.id))),
+    if node == member.id.0 {
+        Ok(())
+    } else {
+        Err(Status::failed_precondition(format!("this is node {}, not node {node}", member.id)))
     }
 }
 

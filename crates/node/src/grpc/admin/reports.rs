@@ -51,7 +51,11 @@ pub(super) fn refused_splits(member: &Member, shows_keys: bool) -> Vec<ScalingDe
 }
 
 fn redacted(mut decisions: Vec<ScalingDecision>, shows_keys: bool) -> Vec<ScalingDecision> {
-    decisions.iter_mut().filter(|_| !shows_keys).for_each(|decision| decision.call.clear());
+    if !shows_keys {
+        for decision in decisions.iter_mut() {
+            decision.call.clear();
+        }
+    }
     decisions
 }
 
@@ -62,7 +66,8 @@ pub(super) async fn forecast_split(
 ) -> Result<ForecastSplitResponse, Status> {
     check_cluster(member, &request.cluster)?;
     let mut forecast = profile::on_request(member, request).await?;
-    if let Some(objection) = forecast.as_mut().and_then(|one| one.objection.as_mut()).filter(|_| !shows_keys)
+    if let Some(objection) = forecast.as_mut().and_then(|one| one.objection.as_mut())
+        && !shows_keys
     {
         objection.call.clear();
     }

@@ -35,7 +35,8 @@ impl RequestAssembler {
             return Some(request);
         }
         // Unless this piece is a continuation, the proxy has started a new attempt: discard the incomplete request.
-        let begun = self.0.remove(&request.shard).filter(|_| request.offset > 0);
+        let removed = self.0.remove(&request.shard);
+        let begun = if request.offset > 0 { removed } else { None };
         let mut commands = begun.map(|begun| begun.commands).unwrap_or_default();
         let length = commands.len().saturating_add(request.commands.len());
         let rest = usize::try_from(request.rest).unwrap_or(usize::MAX);

@@ -97,9 +97,9 @@ fn gain(group: &Group, data: u64, left: u64) -> Option<u64> {
     let status = group.status();
     if status.applied <= status.snapshot {
         // The snapshot is current, but the log that it covers may not have been purged yet.
-        return excess(status.log_bytes, 0, data).filter(|_| status.purged < status.snapshot);
+        return if status.purged < status.snapshot { excess(status.log_bytes, 0, data) } else { None };
     }
-    excess(status.log_bytes, status.snapshot_bytes, data).filter(|_| data < left)
+    if data < left { excess(status.log_bytes, status.snapshot_bytes, data) } else { None }
 }
 
 /// By how many bytes the log and the previous snapshot exceed a new snapshot of `data`, if either is much too large.

@@ -47,9 +47,12 @@ impl LedShards {
             replicas.remove(&shard);
         }
         let now = replicas.get(&shard).map(|replica| *replica.borrow()).unwrap_or_default();
-        self.terms.send_if_modified(|terms| match now.ready {
-            true => terms.insert(shard, now.term) != Some(now.term),
-            false => terms.remove(&shard).is_some(),
+        self.terms.send_if_modified(|terms| {
+            if now.ready {
+                terms.insert(shard, now.term) != Some(now.term)
+            } else {
+                terms.remove(&shard).is_some()
+            }
         });
     }
 }

@@ -87,7 +87,10 @@ impl Linger {
 
     /// Ends the wait when an entry of `commands` is proposed, and records whether it paid off.
     pub(super) fn end(&mut self, commands: usize, now: Instant) {
-        let Some(until) = self.until.take().filter(|_| FEW_COMMANDS.contains(&self.expected)) else { return };
+        let Some(until) = self.until.take() else { return };
+        if !FEW_COMMANDS.contains(&self.expected) {
+            return;
+        }
         // Timers fire late, so commands that arrived after the deadline do not count.
         if self.are_most(commands) && now < until {
             self.pause /= 2;

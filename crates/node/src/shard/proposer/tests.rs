@@ -2,9 +2,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
+use meridian_router::local::{Liveness, OutcomeSink};
+use meridian_topology::DatabaseId;
 
-use super::*;
+use super::{pacing::ENTRIES_IN_FLIGHT_MAX, queue::*, *};
+use crate::shard::claims::SessionClaims;
 
 #[derive(Debug)]
 struct Nobody;
@@ -122,6 +126,8 @@ fn late_writes_and_blocking_commands_of_silent_proxies_stay_out_of_the_log() {
     refuse_stale(&mut batches, &SessionClaims::default(), now);
     assert_eq!(batches.each_ref().map(|batch| batch.count), [0, 1, 1, 0]);
     let done = || BatchOutcome::Done(Bytes::new());
-    batches.into_iter().for_each(|batch| batch.ticket.sink.complete(0, done()));
+    for batch in batches.into_iter() {
+        batch.ticket.sink.complete(0, done());
+    }
     assert_eq!(*proxy.0.lock(), [BatchOutcome::Busy, done(), done(), BatchOutcome::Busy]);
 }

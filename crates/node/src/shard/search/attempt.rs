@@ -145,7 +145,7 @@ impl<'a> PendingQuery<'a> {
 
     /// The time at which it fails.
     pub(super) fn deadline(&self) -> Instant {
-        let given = self.asked.options.map_or(TIME_MAX, |options| options.time_max);
+        let given = self.asked.options.time_max;
         let own = self.request.and_then(|request| request.timeout);
         self.begun + own.into_iter().chain(self.is_inline.then_some(INLINE_MAX)).fold(given, Duration::min)
     }
@@ -169,7 +169,7 @@ impl<'a> PendingQuery<'a> {
 
     /// The number of the watch that it begins or ends.
     fn watch(&self) -> Option<u64> {
-        self.asked.options.map(|options| options.watch).filter(|watch| *watch != 0)
+        Some(self.asked.options.watch).filter(|watch| *watch != 0)
     }
 
     fn done(&self, value: Value) -> Answer {
@@ -179,7 +179,7 @@ impl<'a> PendingQuery<'a> {
     pub(super) fn attempt(&mut self) -> Outcome {
         let ShardRequest { operation, permitted, args, .. } = self.asked;
         // A cursor's pages follow each other without a pause, on all shards at once.
-        let is_page = self.asked.options.is_some_and(|options| options.stage == Stage::Page);
+        let is_page = self.asked.options.stage == Stage::Page;
         if self.is_inline && (operation == Operation::Catalog || is_page) {
             return Err(Interruption::Again);
         }
@@ -216,7 +216,8 @@ impl<'a> PendingQuery<'a> {
             Err(obstacle) => self.without_index(local, definition, obstacle),
         });
         // The next attempt needs the watch again.
-        if let Some(watch) = self.watch().filter(|_| operation != Operation::CountWords)
+        if let Some(watch) = self.watch()
+            && operation != Operation::CountWords
             && !matches!(outcome, Some(Err(Interruption::Again | Interruption::Expired)))
         {
             local.watches.end(watch);

@@ -133,9 +133,10 @@ fn close_revoked(db: &DatabaseState, before: &Accounts, now: &Accounts) {
         let Some(next) = now.get(&client.account().name) else { continue };
         let steps = steps_by_user.entry(&next.name).or_insert(allowed);
         if !next.rules.permits_channel(&name, space == ChannelSpace::Patterns, steps) {
-            let reason = match steps.is_exhausted() {
-                true => "its user has changed, and has too many subscriptions to check again",
-                false => "its user lost access to a subscribed channel",
+            let reason = if steps.is_exhausted() {
+                "its user has changed, and has too many subscriptions to check again"
+            } else {
+                "its user lost access to a subscribed channel"
             };
             close(&client, reason);
         }

@@ -96,7 +96,7 @@ impl Accounts {
     /// has that user.
     pub(crate) fn verify_open(&self, from: IpAddr) -> Option<LoginProof> {
         let account = self.get(DEFAULT_USER).filter(|account| account.rules.needs_no_password());
-        account.filter(|_| self.allows(from)).cloned().map(LoginProof::of)
+        if self.allows(from) { account.cloned().map(LoginProof::of) } else { None }
     }
 
     /// The login of a new connection, or of one after RESET.

@@ -104,7 +104,8 @@ pub(crate) fn topology(db: &DatabaseState, session: &Session) -> Option<ClusterN
     } else {
         let unknown =
             || AdvertisedNode { host: UNKNOWN_HOST.to_owned(), lost: true, ..AdvertisedNode::default() };
-        members.push(view.master.filter(|_| !view.is_own).unwrap_or_else(unknown));
+        let master = if view.is_own { None } else { view.master };
+        members.push(master.unwrap_or_else(unknown));
         members.push(AdvertisedNode::default());
         1
     };

@@ -29,7 +29,7 @@ use crate::{DatabaseState, state::buffer_pool::BufferLease};
 /// A request to another process: `CURSOR id count|DEL 2|3 prefix… user`, where a count of 0 is the cursor's own. The answer is
 /// the reply to the client.
 pub(crate) const CURSOR: &[u8] = b"CURSOR";
-/// Precedes the user's name. Release 0.6 sends no user, and takes this word for a prefix that no index has.
+/// Precedes the user's name.
 const USER: &[u8] = b"\0user\0";
 /// The limit of a database's cursors in one process.
 const CURSORS_MAX: usize = 1024;

@@ -17,9 +17,10 @@ pub(in crate::commands) fn answer(
     context.session.handshake.note(command, args);
     let all = SENTINEL_COMMANDS.map(str::as_bytes);
     // An empty name is that of no command.
-    let names: Vec<&[u8]> = match args.is_empty() {
-        true => all.to_vec(),
-        false => args.iter().map(|name| if has_command(name) { name } else { b"" }).collect(),
+    let names: Vec<&[u8]> = if args.is_empty() {
+        all.to_vec()
+    } else {
+        args.iter().map(|name| if has_command(name) { name } else { b"" }).collect()
     };
     match command {
         ProxyCommand::Info => info(context, args, reply),
@@ -47,7 +48,9 @@ fn role(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) {
     reply.array(2);
     reply.bulk(b"sentinel");
     reply.array(names.len());
-    names.keys().for_each(|name| reply.bulk(name.as_bytes()));
+    for name in names.keys() {
+        reply.bulk(name.as_bytes());
+    }
 }
 
 fn info(context: &HandlerContext<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) {

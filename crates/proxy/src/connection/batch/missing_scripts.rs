@@ -30,9 +30,11 @@ pub(super) fn is_by_sha(slot: &PendingReply) -> bool {
 }
 
 fn sha_of<'a>(call: &'a Record<'_>) -> Option<&'a [u8]> {
-    call.args()
-        .get(1)
-        .filter(|_| matches!(call.head.command, EngineCommand::Evalsha | EngineCommand::EvalshaRo))
+    if matches!(call.head.command, EngineCommand::Evalsha | EngineCommand::EvalshaRo) {
+        call.args().get(1)
+    } else {
+        None
+    }
 }
 
 /// Locates a call that its shard answered with NOSCRIPT, or a read that must be repeated behind it.
@@ -86,7 +88,9 @@ impl ReadBatch {
             }
         }
         if !found.is_empty() && !self.output.may_repeat() {
-            found.iter_mut().for_each(|one| one.is_overtaken = true);
+            for one in found.iter_mut() {
+                one.is_overtaken = true;
+            }
         }
         found
     }
@@ -117,7 +121,9 @@ impl ReadBatch {
         }
         let count = kept.iter().filter(|missing| !missing.is_overtaken).count() as u32;
         if table.write_time(self.db.id) * count > REPETITION_TIME_MAX {
-            kept.iter_mut().for_each(|missing| missing.is_overtaken = true);
+            for missing in kept.iter_mut() {
+                missing.is_overtaken = true;
+            }
         }
         kept
     }
@@ -127,9 +133,11 @@ impl ReadBatch {
         let call = self.call_of(missing)?;
         let PartRoute { link, logged, .. } = self.parts[missing.part];
         let database = self.db.id;
-        let link = meridian_router::home_link(table, database, &call)
-            .filter(|_| call.manner.is_trial)
-            .unwrap_or(link);
+        let link = if call.manner.is_trial {
+            meridian_router::host_link(table, database, &call).unwrap_or(link)
+        } else {
+            link
+        };
         let router = &self.db.process.router;
         if router.provide_scripts(table, database, &[(link, call.bytes)]).await.is_err()
             || missing.is_overtaken

@@ -47,7 +47,7 @@ fn timeout_of(call: &Record<'_>) -> Option<Duration> {
         EngineCommand::Blmovem => args.get(4),
         _ => args.iter().last(),
     }?)?;
-    Duration::try_from_secs_f64(seconds).ok().filter(|_| seconds > 0.0)
+    if seconds > 0.0 { Duration::try_from_secs_f64(seconds).ok() } else { None }
 }
 
 /// Whether a shard certainly accepts the arguments of a pop. Otherwise one must see them, even if no key exists.
@@ -152,7 +152,9 @@ impl Connection {
             Err(error) => return Some(Attempt::Answered(written(error))),
         };
         let FoundElements { link, slot_version, record, count } = found;
-        turn.iter_mut().for_each(|turn| turn.share(count));
+        for turn in turn.iter_mut() {
+            turn.share(count);
+        }
         let now = Instant::now();
         let shard = PlannedShard { link, slot_version };
         let reply = self.wait_for(reader, blocking, (&shard, record), (now, Some(now)), waited).await?;
@@ -172,7 +174,8 @@ impl Connection {
         let db = Arc::clone(&self.db);
         let router = &db.process.router;
         let from = (db.id, self.session.id());
-        let resent = waited.resent.take().filter(|_| blocking.head.command == EngineCommand::Xread);
+        let taken = waited.resent.take();
+        let resent = if blocking.head.command == EngineCommand::Xread { taken } else { None };
         let sent = without_key(Records::new(resent.as_ref().unwrap_or(&blocking.record)).next()?.ok()?);
         let repeated = match router.repeatable(from, &sent).await {
             Ok(repeated) => repeated,
@@ -184,7 +187,7 @@ impl Connection {
         note_writes(&mut self.session, &router.table(), &db);
         let mut turn = None;
         loop {
-            let attempt = if router.pops_without_locks(&call) {
+            let attempt = if call.is_pop() {
                 Box::pin(self.try_pop(reader, blocking, &repeated, &mut turn, waited)).await?
             } else {
                 self.try_transaction(reader, blocking, &repeated, waited)
@@ -198,11 +201,10 @@ impl Connection {
             self.session.client().set_blocked();
             let parked_at = Instant::now();
             waited.since.get_or_insert(parked_at);
-            let end = match deadline.is_some_and(|deadline| deadline <= parked_at) {
-                true => WaitEnd::TimedOut,
-                false => {
-                    self.end(reader, blocking, router.await_element(db.id, &call, &mut turn), deadline).await
-                }
+            let end = if deadline.is_some_and(|deadline| deadline <= parked_at) {
+                WaitEnd::TimedOut
+            } else {
+                self.end(reader, blocking, router.await_element(db.id, &call, &mut turn), deadline).await
             };
             waited.time += parked_at.elapsed();
             return match end {

@@ -1,10 +1,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use meridian_command::Protocol;
 use meridian_topology::{ClusterMap, Database, Format, ShardId, ShardInfo, SlotMap, SlotOwner};
 
 use super::*;
-use crate::{BatchPart, ClientCaches, Link, redirect::slot_overrides::SlotOverrides, router::LeaderFinder};
+use crate::{
+    BatchPart, ClientCaches, Link, merge::merge, redirect::slot_overrides::SlotOverrides,
+    router::LeaderFinder,
+};
 
 #[derive(Debug)]
 struct Nobody;
@@ -161,7 +165,10 @@ fn shares_keep_their_idempotency_key() {
     for (piece, words) in planned.pieces.iter().zip([[b"a", b"1"], [b"b", b"2"]]) {
         let record = Records::new(&piece.commands).next().unwrap().unwrap();
         assert_eq!(record.head.command, EngineCommand::ExecuteOnce);
-        assert_eq!(record.args().as_slice()[..2], [&b"its key"[..], &5_u64.to_le_bytes()]);
+        let once = wire::Once::of(&record).unwrap();
+        let whole = wire::without_key(Records::new(&commands).next().unwrap().unwrap());
+        let fingerprint = wire::fingerprint(whole.head, whole.args().as_slice());
+        assert_eq!((once.key, once.keep_ms, once.whole), (&b"its key"[..], 5, Some(fingerprint)));
         assert_eq!(wire::without_key(record).args().as_slice(), words);
     }
 }

@@ -94,10 +94,9 @@ pub fn private_key(
     let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
         about(path, format!("there is no private key in PEM format in it: it takes {USUAL_KEYS}"))
     })?;
-    let key =
-        provider.key_provider.load_private_key(der.clone_key()).ok().or_else(|| {
-            super::p521::P521Key::parse(&der).filter(|_| !for_peers).map(|key| Arc::new(key) as _)
-        });
+    let key = provider.key_provider.load_private_key(der.clone_key()).ok().or_else(|| {
+        if for_peers { None } else { super::p521::P521Key::parse(&der).map(|key| Arc::new(key) as _) }
+    });
     let place = if for_peers { " between nodes" } else { "" };
     key.ok_or_else(|| {
         about(path, format!("this kind of key is not supported{place}: make a certificate with {USUAL_KEYS}"))

@@ -182,10 +182,7 @@ fn a_restore_that_ends_before_it_has_counted_the_keys_is_finished_with_the_same_
             let finish = api.start(RESTORE, &cancelled["finish"])?;
             let ended = api.reach(&finish, "ended", |job| job["ended"].is_string())?;
             ensure!(ended["error"].to_string().contains("has 1 keys") == is_written, "{ended}");
-            match is_written {
-                true => check_newer(&mut shop, 1)?,
-                false => read_back(&mut shop, "key", KEYS)?,
-            }
+            if is_written { check_newer(&mut shop, 1)? } else { read_back(&mut shop, "key", KEYS)? }
         }
         Ok(())
     });

@@ -315,7 +315,8 @@ fn list(state: &State, query: &BTreeMap<String, String>) -> Reply {
     // A common beginning is listed once, in the place of all that have it.
     let mut listed: BTreeMap<String, Option<usize>> = BTreeMap::new();
     for (key, object) in state.objects.iter().filter(|(key, _)| key.starts_with(prefix)) {
-        match key[prefix.len()..].find(delimiter).filter(|_| !delimiter.is_empty()) {
+        let found = if delimiter.is_empty() { None } else { key[prefix.len()..].find(delimiter) };
+        match found {
             Some(end) => listed.insert(key[..prefix.len() + end + 1].to_owned(), None),
             None => listed.insert(key.clone(), Some(object.len())),
         };
@@ -331,7 +332,9 @@ fn list(state: &State, query: &BTreeMap<String, String>) -> Reply {
             ),
         };
     }
-    if let Some((last, _)) = rest.get(page - 1).filter(|_| rest.len() > page) {
+    if let Some((last, _)) = rest.get(page - 1)
+        && rest.len() > page
+    {
         text += &format!("<NextContinuationToken>{last}</NextContinuationToken>");
     }
     reply(200, text + "</ListBucketResult>")

@@ -126,10 +126,7 @@ impl Reader {
         let command = self.real(&typed.command, machine);
         let expected: Vec<String> = typed.output.iter().map(|line| self.real(line, machine)).collect();
         let serves = ["meridian dev", "meridian start"].iter().any(|server| command.starts_with(server));
-        match serves {
-            true => self.serve(machine, &command, &expected),
-            false => self.run(machine, &command, &expected),
-        }
+        if serves { self.serve(machine, &command, &expected) } else { self.run(machine, &command, &expected) }
     }
 
     /// Runs a command, and retries until it succeeds with the expected output: a test types faster than a person.

@@ -192,9 +192,10 @@ impl Workload for Lists {
     fn step(&self, random: &mut StdRng) -> Result<()> {
         let command = |_| {
             let key = self.key(random.random_range(0..Lists::KEYS));
-            match random.random() {
-                true => ListCommand::Append { key, element: random.random() },
-                false => ListCommand::Read { key, elements: Vec::new() },
+            if random.random() {
+                ListCommand::Append { key, element: random.random() }
+            } else {
+                ListCommand::Read { key, elements: Vec::new() }
             }
         };
         self.run((0..3).map(command).collect())

@@ -171,9 +171,10 @@ impl Generator<'_> {
     /// Mostly the key of the type that the command works on.
     fn key(&mut self, spec: &CommandSpec) -> String {
         let fitting = format!("{{h}}{}", spec.group.into_str());
-        match KEYS.contains(&fitting.as_str()) && self.random.random_bool(0.7) {
-            true => fitting,
-            false => self.choose(&KEYS),
+        if KEYS.contains(&fitting.as_str()) && self.random.random_bool(0.7) {
+            fitting
+        } else {
+            self.choose(&KEYS)
         }
     }
 

@@ -6,7 +6,7 @@ use meridian_testkit::{Client, Setup, until};
 use super::rig::{Migration, old_server};
 use crate::WITHIN;
 
-/// Writes 30 MB, which take less than one in a snapshot or in DUMP.
+/// Writes 30 MB in one transaction, which take less than one in a snapshot or in DUMP.
 const FILL: &str = "for i = 1, 3000 do redis.call('SET', ARGV[1] .. i, string.rep('x', 10000)) end";
 
 /// Checks that the migration waits while a neighbour can write, and that it goes on with more memory.
@@ -28,7 +28,12 @@ fn a_migration_waits_before_its_neighbours_get_oom() -> Result<()> {
             let mut admin = cluster.client(0)?;
             admin.call(&["CONFIG", "SET", "maxmemory", "20mb"])?;
             migration.restart()?;
-            source.call(&["EVAL", FILL, "0", "streamed:"])?;
+            if shards == 0 {
+                source.call(&["EVAL", FILL, "0", "streamed:"])?;
+            } else {
+                let set = |number| vec!["SET".to_owned(), format!("streamed:{number}"), "x".repeat(10_000)];
+                source.pipeline(&(0..3000).map(set).collect::<Vec<_>>())?;
+            }
             waits_for_room(&migration, &mut admin, "45mb", 3000)?;
 
             // A runner that continues a migration has no admission before its copy.

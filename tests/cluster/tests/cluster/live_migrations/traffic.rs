@@ -226,7 +226,9 @@ fn write_more(client: &mut Client, tag: usize, number: i64) -> Result<()> {
     let id = || {
         replies[0].as_array()?.first()?.as_array()?.get(1)?.as_array()?.first()?.as_array()?.first()?.as_str()
     };
-    if let Some(id) = id().filter(|_| number % 8 > 0) {
+    if let Some(id) = id()
+        && number % 8 > 0
+    {
         client.pipeline(&[vec!["XACK", events, "workers", id]])?;
     }
     Ok(())

@@ -93,10 +93,13 @@ fn grow(cluster: &mut Cluster, rewriter: &mut Client) -> Result<()> {
 
 /// Fills a database up to about `bytes`, and returns its number of plain keys.
 fn fill(client: &mut Client, has_board: bool, bytes: u64) -> Result<usize> {
-    for first in (0..PLAYERS).step_by(1000).filter(|_| has_board) {
-        let members =
-            (first..first + 1000).flat_map(|number| ["0".to_owned(), format!("player:{number:013}")]);
-        client.call(&["ZADD", "board"].map(str::to_owned).into_iter().chain(members).collect::<Vec<_>>())?;
+    if has_board {
+        for first in (0..PLAYERS).step_by(1000) {
+            let members =
+                (first..first + 1000).flat_map(|number| ["0".to_owned(), format!("player:{number:013}")]);
+            client
+                .call(&["ZADD", "board"].map(str::to_owned).into_iter().chain(members).collect::<Vec<_>>())?;
+        }
     }
     let mut keys = 0;
     while used_memory(client)? < bytes {

@@ -703,9 +703,10 @@ impl Log {
             let (names, records): (Vec<EngineCommand>, Vec<Vec<u8>>) = commands.into_iter().unzip();
             called.push(names);
             // The twins record or not regardless of this mark.
-            match self.random.random_bool(0.5) {
-                true => builder.recorded_section(head, &records.concat()),
-                false => builder.section(head, &records.concat()),
+            if self.random.random_bool(0.5) {
+                builder.recorded_section(head, &records.concat())
+            } else {
+                builder.section(head, &records.concat())
             }
         }
         let applied = self.apply(builder);

@@ -1,12 +1,12 @@
 //! Moves the halves of the slots between two shards, one step at a time, as their leaders do. Steps are repeated as after a
 //! failover, moves are given up, and copies begin again. One replica of the source makes the copy, which the others must not
-//! notice. Up to format 6, chunks come from any replica.
+//! notice.
 
 use meridian_command::EngineCommand;
 use meridian_engine::{
-    CopyPosition, Engine, ImportState, SlotAssignment, SlotCopyError, SlotMoveOrder, SlotMoveReply,
+    CopyPosition, ImportState, SlotAssignment, SlotCopyError, SlotMoveOrder, SlotMoveReply,
 };
-use meridian_topology::{DatabaseId, Feature, ShardId, SlotMap, SlotRange, all_slots, other_slots};
+use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, all_slots, other_slots};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::log::{Log, make};
@@ -101,9 +101,8 @@ impl Mover {
         let joins = other_owner == Some(1 - from);
         let keeps = other_owner == Some(from);
         let runs = runs(half);
-        let is_streamed = source.format.has(Feature::StreamedMoves);
         let gives_up = self.random.random_bool(0.05);
-        let recovers = source.format.has(Feature::StaleSurvivors) && self.random.random_bool(0.3);
+        let recovers = self.random.random_bool(0.3);
         current.stage = match current.stage.clone() {
             Stage::Copy if gives_up && recovers => {
                 self.needs_base |= source.engine.has_prepared_writes(DatabaseId::DEFAULT);
@@ -120,11 +119,9 @@ impl Mover {
                 done(source, &SlotMoveOrder::TrackChanges { version, to: SHARDS[1 - from], runs, have: 0 });
                 Stage::Copy
             }
-            Stage::Copy => self.copy(source, target),
-            Stage::Close => self.close(source, target),
-            Stage::Open(rest) if is_streamed && !self.position(target).has_ended => {
-                self.end_copy(source, target, rest)
-            }
+            Stage::Copy => self.stream(source, target),
+            Stage::Close => self.close(source),
+            Stage::Open(rest) if !self.position(target).has_ended => self.end_copy(source, target, rest),
             // A transaction has locked the target, or a flush there has restarted the copy.
             Stage::Open(rest)
                 if order(target, &SlotMoveOrder::Open { version, rest: &rest }) != b"+OK\r\n" =>
@@ -158,7 +155,9 @@ impl Mover {
             }
         };
         if matches!(current.stage, Stage::Drop | Stage::Free) {
-            logs.iter_mut().for_each(|log| log.slot_version = version);
+            for log in logs.iter_mut() {
+                log.slot_version = version;
+            }
         }
         self.in_flight = Some(current).filter(|current| !matches!(current.stage, Stage::Over));
     }
@@ -227,39 +226,8 @@ impl Mover {
         Stage::Copy
     }
 
-    /// Up to format 6: the target's position, the first change that it lacks, and whether only changes are left.
-    fn logged_position(&self, target: &Log) -> (Vec<u8>, u64, bool) {
-        target.engine.logged_import(DatabaseId::DEFAULT).expect("the slots are being imported")
-    }
-
-    fn copy(&mut self, source: &mut Log, target: &mut Log) -> Stage {
-        if source.format.has(Feature::StreamedMoves) {
-            return self.stream(source, target);
-        }
-        let (position, ..) = self.logged_position(target);
-        let version = self.version;
-        let budget = 1 << self.random.random_range(8..20);
-        let lend =
-            move |engine: &Engine| engine.slot_move_chunk(DatabaseId::DEFAULT, version, &position, budget);
-        let slot_move_chunk = match source.twins.get(self.random.random_range(0..3)) {
-            Some(twin) => twin.look(lend),
-            None => lend(&source.engine),
-        };
-        let chunk = slot_move_chunk.expect("the slots are lent").chunk;
-        for _ in 0..self.random.random_range(1..3) {
-            done(target, &SlotMoveOrder::Take { version, chunk: &chunk });
-        }
-        if self.logged_position(target).2 && self.random.random_bool(0.4) {
-            Stage::Close
-        } else {
-            Stage::Copy
-        }
-    }
-
-    fn close(&mut self, source: &mut Log, target: &Log) -> Stage {
-        let is_streamed = source.format.has(Feature::StreamedMoves);
-        let have = if is_streamed { u64::MAX } else { self.logged_position(target).1 };
-        let close = SlotMoveOrder::Close { version: self.version, have };
+    fn close(&mut self, source: &mut Log) -> Stage {
+        let close = SlotMoveOrder::Close { version: self.version, have: u64::MAX };
         // About as many changes as may be left, in a value whose capacity depends on how it has grown.
         if self.random.random_bool(0.3) {
             source.grow_large_value(self.random.random_range(600_000..1_200_000));

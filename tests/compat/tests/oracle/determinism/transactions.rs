@@ -88,7 +88,9 @@ impl Coordinator {
         self.id = TransactionId { age_ms: logs[0].time_ms, number: self.id.number + 1, expires_ms: 0 };
         // The clocks of the two logs may be too far apart for any expiry, so the one that lags catches up.
         let now_ms = logs[0].time_ms.max(logs[1].time_ms);
-        logs.iter_mut().for_each(|log| log.time_ms = now_ms);
+        for log in logs.iter_mut() {
+            log.time_ms = now_ms;
+        }
         self.id.expires_ms = now_ms + 60_000;
         if owners[0] == owners[1] {
             let point = self.prepare_program(&mut logs[owners[0]]);
@@ -202,7 +204,7 @@ impl Coordinator {
             is_long: false,
             frames_replies: false,
             scans_ranges: false,
-            home: SHARDS[0],
+            host: SHARDS[0],
             slots,
         };
         let writes = self.run(log, &head, &call)?;

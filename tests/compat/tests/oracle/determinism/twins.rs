@@ -198,7 +198,9 @@ impl Twin {
                 writing: None,
             };
             replica.engine.record_changes(DatabaseId::DEFAULT, true);
-            received.into_iter().for_each(|job| job(&mut replica));
+            for job in received.into_iter() {
+                job(&mut replica);
+            }
         });
         Twin { kind, jobs }
     }
@@ -216,9 +218,5 @@ impl Twin {
     /// Begins to apply an entry.
     pub(super) fn apply(&self, index: u64, entry: Bytes) -> mpsc::Receiver<Outcome> {
         self.begin(move |replica| replica.apply(index, &entry))
-    }
-
-    pub(super) fn look<T: Send + 'static>(&self, look: impl FnOnce(&Engine) -> T + Send + 'static) -> T {
-        self.begin(move |replica| look(&replica.engine)).recv().expect("the twin runs")
     }
 }

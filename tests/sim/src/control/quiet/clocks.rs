@@ -31,13 +31,19 @@ pub(super) async fn no_key_expires_early(world: &World, router: &Router) -> Resu
     live_through_a_restart(world, router, &mut draw, 0, 0).await?;
     // All clocks turn out to have been fast.
     let correction_ms = -*draw.pick(&[5000, HOUR_MS, 240 * HOUR_MS]);
-    HOSTS.iter().for_each(|host| world.request(Action::Skew(*host, correction_ms)));
+    for host in HOSTS.iter() {
+        world.request(Action::Skew(*host, correction_ms));
+    }
     live_through_a_restart(world, router, &mut draw, correction_ms, 0).await?;
     // The cluster time now restarts from the clocks, and only the shards' logs are ahead. A restarted replica
     // continues from its last entry, so if it comes to lead, the keys of an idle shard expire late.
-    HOSTS.iter().for_each(|host| world.request(Action::Kill(*host)));
+    for host in HOSTS.iter() {
+        world.request(Action::Kill(*host));
+    }
     sleep(SETTLING_TIME / 10).await;
-    HOSTS.iter().for_each(|host| world.request(Action::Start(*host)));
+    for host in HOSTS.iter() {
+        world.request(Action::Start(*host));
+    }
     live_through_a_restart(world, router, &mut draw, correction_ms, LIFETIME_MS).await
 }
 

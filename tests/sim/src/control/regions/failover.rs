@@ -45,7 +45,9 @@ async fn count(command: &'static str, acknowledged: Arc<AtomicI64>) -> io::Resul
 
 pub(super) fn cut_home(world: &World, is_cut: bool) {
     let action = if is_cut { Action::Cut } else { Action::Mend };
-    [NEAR, FAR].into_iter().for_each(|other| world.request(action(HOME, other)));
+    for other in [NEAR, FAR].into_iter() {
+        world.request(action(HOME, other));
+    }
 }
 
 /// Measures the loss of the home region, and then ends it.
@@ -93,7 +95,9 @@ pub(super) async fn lose_home(world: &World) -> Result<(), Violation> {
 /// A candidate sends its vote requests ahead of the lease's end by the delay that it has measured. Here that delay is suddenly
 /// gone, so the votes arrive while the old leader still serves reads.
 pub(super) async fn outlive_long_lease(world: &World) -> Result<(), Violation> {
-    delays([400, 500, 600]).into_iter().for_each(|delay| world.request(delay));
+    for delay in delays([400, 500, 600]).into_iter() {
+        world.request(delay);
+    }
     // A round trip is estimated by its recent minimum.
     sleep(SETTLING_TIME * 6).await;
     super::settle_at_home(world).await?;

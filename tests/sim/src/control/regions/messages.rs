@@ -93,9 +93,13 @@ async fn freeze(world: &World, host: NodeId, draw: &mut Draw) {
     let others: Vec<String> = others.chain([OPERATOR.to_owned()]).collect();
     let time = Duration::from_millis(draw.between(300, 3000));
     world.note(format!("host {host} is frozen for {time:?}"));
-    others.iter().for_each(|other| turmoil::hold(node_name(host), other.as_str()));
+    for other in others.iter() {
+        turmoil::hold(node_name(host), other.as_str());
+    }
     sleep(time).await;
-    others.iter().for_each(|other| turmoil::release(node_name(host), other.as_str()));
+    for other in others.iter() {
+        turmoil::release(node_name(host), other.as_str());
+    }
     sleep(Duration::from_millis(draw.between(1500, 3000))).await;
 }
 

@@ -131,7 +131,7 @@ async fn suffer<T>((fate, delay): (Fate, Duration), request: impl Future<Output 
     let answer = if matches!(fate, Fate::Answered | Fate::AnswerLost) { Some(request.await) } else { None };
     sleep(delay).await;
     let injected = || Err(Error::Generic { store: "simulated", source: INJECTED.into() });
-    answer.filter(|_| fate == Fate::Answered).unwrap_or_else(injected)
+    if fate == Fate::Answered { answer.unwrap_or_else(injected) } else { injected() }
 }
 
 impl fmt::Debug for Bucket {

@@ -178,10 +178,13 @@ impl Client {
                     self.record(|keys| keys.entry("lease").expiry_ms = Some(expiry_ms));
                 }
             }
-            2 => match self.call(C::Append, "lease", &[value]).await? == Value::Integer(value.len() as i64) {
-                true => self.record(|keys| *keys.entry("lease") = Entry { parts, expiry_ms: None }),
-                false => self.record(|keys| keys.entry("lease").parts[0] += value),
-            },
+            2 => {
+                if self.call(C::Append, "lease", &[value]).await? == Value::Integer(value.len() as i64) {
+                    self.record(|keys| *keys.entry("lease") = Entry { parts, expiry_ms: None })
+                } else {
+                    self.record(|keys| keys.entry("lease").parts[0] += value)
+                }
+            }
             _ => {
                 let count = self.key("count");
                 let lease = self.key("lease");

@@ -234,6 +234,8 @@ async fn rewind_under_load(
     };
     let draw = &mut Draw::new(run.world.scenario.seed, 42);
     let remedies = Box::pin(jobs::finish(run, JobWork::Restore(Box::new(request)), draw)).await?;
-    remedies.into_iter().for_each(|action| run.world.request(action));
+    for action in remedies.into_iter() {
+        run.world.request(action);
+    }
     clients.finish().await
 }

@@ -49,9 +49,13 @@ pub(super) async fn outage(run: &Run, draw: &mut Draw, lengths_ms: &[u64]) {
     drop(members);
     let (begins, ends): (Vec<Action>, Vec<Action>) = actions.into_iter().unzip();
     let longest_ms = if begins.len() == all.len() { 1000 } else { *draw.pick(lengths_ms) };
-    begins.into_iter().for_each(|action| run.world.request(action));
+    for action in begins.into_iter() {
+        run.world.request(action);
+    }
     pause(draw, 50, longest_ms).await;
-    ends.into_iter().for_each(|action| run.world.request(action));
+    for action in ends.into_iter() {
+        run.world.request(action);
+    }
 }
 
 async fn bucket(run: &Run, mut draw: Draw, until: Instant) {

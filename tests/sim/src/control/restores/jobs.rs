@@ -122,11 +122,14 @@ async fn strike(run: &Run, is_reached: fn(&Job) -> bool, delay_ms: u64, kills: b
     };
     sleep(Duration::from_millis(delay_ms)).await;
     let others = (1..=run.world.scenario.nodes).map(NodeId).filter(|other| *other != host);
-    let (faults, remedies): (Vec<Action>, Vec<Action>) = match kills {
-        true => (vec![Action::Kill(host)], vec![Action::Start(host)]),
-        false => others.map(|other| (Action::Cut(host, other), Action::Mend(host, other))).unzip(),
+    let (faults, remedies): (Vec<Action>, Vec<Action>) = if kills {
+        (vec![Action::Kill(host)], vec![Action::Start(host)])
+    } else {
+        others.map(|other| (Action::Cut(host, other), Action::Mend(host, other))).unzip()
     };
-    faults.into_iter().for_each(|action| run.world.request(action));
+    for action in faults.into_iter() {
+        run.world.request(action);
+    }
     remedies
 }
 
@@ -149,7 +152,9 @@ async fn check_restored(
     }
     set(run, id, &mut History::default(), "later", wall_ms()).await?;
     let written = live().await?;
-    remedies.into_iter().for_each(|action| run.world.request(action));
+    for action in remedies.into_iter() {
+        run.world.request(action);
+    }
     sleep(AFTERMATH).await;
     let left = live().await?;
     if left == written { Ok(()) } else { Err(wrong(format!("{written:?} has become {left:?}"))) }

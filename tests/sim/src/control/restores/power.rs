@@ -320,8 +320,8 @@ impl Round<'_> {
 
 /// Collects the pushed numbers up to `head`. A gap replaces them with `None`.
 async fn follow(feed: &mut Feed, fed: &mut Option<Vec<u64>>, head: Option<&FeedHead>) {
-    while let Some(numbers) =
-        fed.as_mut().filter(|_| head.is_none_or(|head| !head.is_reached_at(feed.position())))
+    while let Some(numbers) = fed.as_mut()
+        && head.is_none_or(|head| !head.is_reached_at(feed.position()))
     {
         let Ok(mut commands) = feed.next().await else { return *fed = None };
         while let Some((command, length)) = decode(&commands).expect("a feed is RESP") {

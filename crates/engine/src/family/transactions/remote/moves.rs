@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use meridian_command::{
     EngineCommand, Protocol, ReplyError, ReplyWriter,
     number::{parse_f64, parse_u64},
-    wire::{Head, Record as Call},
+    wire::{Head, Record},
 };
 use meridian_topology::Feature;
 
@@ -37,7 +37,8 @@ pub(super) fn move_element(
     let is_timeout =
         |text: &[u8]| parse_f64(text).is_some_and(|seconds| (0.0..TIMEOUT_MAX).contains(&seconds));
     let has_expiries = writer.format().has(Feature::Redis812);
-    let mut call = |command, args: &[&[u8]]| call_quietly(writer, &Call::of(Head { command, ..head }, args));
+    let mut call =
+        |command, args: &[&[u8]]| call_quietly(writer, &Record::of(Head { command, ..head }, args));
     let (from, to, ends) = match (head.command, args) {
         (C::Smove, &[from, to, member]) => {
             let types = [from, to].map(|key| call(C::Type, &[key]));
@@ -115,7 +116,7 @@ impl Parts<'_, '_> {
     /// Runs a part before which nothing has changed.
     fn call(&mut self, command: EngineCommand, args: &[&[u8]]) -> Result<Vec<u8>, ReplyError> {
         let head = Head { command, protocol: Protocol::Resp2, ..self.head };
-        let reply = call_quietly(self.writer, &Call::of(head, args));
+        let reply = call_quietly(self.writer, &Record::of(head, args));
         ReplyError::from_reply(&reply).map_or(Ok(reply), Err)
     }
 
@@ -183,7 +184,10 @@ impl Parts<'_, '_> {
             let named = names.iter().zip(texts(&found)).zip(texts(&existing));
             let allowed = named.filter(|(_, old)| must_exist.is_none_or(|wanted| old.is_some() == wanted));
             allowed
-                .filter_map(|((name, score), _)| Some([*name, score.filter(|_| seen.insert(*name))?]))
+                .filter_map(|((name, score), _)| {
+                    let score = score?;
+                    seen.insert(*name).then_some([*name, score])
+                })
                 .collect()
         } else {
             texts(&found).flatten().collect::<Vec<_>>().as_chunks().0.to_vec()

@@ -1,6 +1,6 @@
 //! Runs a read of streams with `MAXCOUNT` or `MAXSIZE` one stream at a time, each with what is left of the limits.
 
-use meridian_command::{Protocol, ReplyError, ReplyWriter, number::parse_u64, wire::Record as Call};
+use meridian_command::{Protocol, ReplyError, ReplyWriter, number::parse_u64, wire::Record};
 use meridian_topology::Feature;
 
 use super::nested_reply::elements;
@@ -9,7 +9,7 @@ use crate::{engine::call::nested, family::Outcome, keyspace::Writer};
 /// `None` for other commands, and for a read of one stream.
 pub(super) fn one_by_one(
     writer: &mut Writer<'_>,
-    call: &Call<'_>,
+    call: &Record<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Option<Outcome> {
     let [options, keys, ids] = call.streams()?;
@@ -28,7 +28,7 @@ pub(super) fn one_by_one(
         let limits: &[&[u8]] =
             if at == 0 { &[] } else { &[b"COUNT", &count, b"MAXCOUNT", &entries, b"MAXSIZE", &bytes] };
         let mut one = Vec::new();
-        nested(writer, &Call::of(call.head, &[options, limits, &[streams, key, id]].concat()), &mut one);
+        nested(writer, &Record::of(call.head, &[options, limits, &[streams, key, id]].concat()), &mut one);
         if let Some(error) = ReplyError::from_reply(&one) {
             if at > 0 && call.head.command.spec().is_write() {
                 // The earlier streams must not stay changed.
@@ -55,6 +55,8 @@ pub(super) fn one_by_one(
         (count, Protocol::Resp2) => reply.array(count),
         (count, Protocol::Resp3) => reply.map(count),
     }
-    found.iter().for_each(|stream| reply.raw(stream));
+    for stream in found.iter() {
+        reply.raw(stream);
+    }
     Some(Ok(()))
 }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use meridian_command::ReplyError;
 
 use crate::{
-    keyspace::{Reader, Record},
+    keyspace::{Reader, StoredKey},
     value::{Set, SortedSet, ValueRef},
 };
 
@@ -21,7 +21,7 @@ pub(super) enum Source<'a> {
 
 impl<'a> Source<'a> {
     pub(super) fn find(reader: &Reader<'a>, key: &[u8]) -> Result<Source<'a>, ReplyError> {
-        match reader.find(key).map(Record::value) {
+        match reader.find(key).map(StoredKey::value) {
             None => Ok(Source::Absent),
             Some(ValueRef::SortedSet(set)) => Ok(Source::Sorted(set)),
             Some(ValueRef::Set(set)) => Ok(Source::Plain(set, reader.entry_ms())),

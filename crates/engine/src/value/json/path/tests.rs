@@ -124,7 +124,7 @@ fn a_legacy_path_is_known_by_its_beginning() {
         ("$a", true, "$.$a"),
     ] {
         let path = read(text.as_bytes()).expect("a path");
-        assert_eq!((path.is_legacy(), path.text()), (legacy, full), "{text}");
+        assert_eq!((path.has_dot_syntax(), path.text()), (legacy, full), "{text}");
     }
 }
 

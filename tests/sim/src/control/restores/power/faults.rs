@@ -34,7 +34,9 @@ impl Crashes {
         }
         self.hosts.extend(hosts);
         self.times_ms.push(wall_ms());
-        hosts.iter().for_each(|host| run.world.request(Action::CutPower(*host)));
+        for host in hosts.iter() {
+            run.world.request(Action::CutPower(*host));
+        }
         for host in hosts {
             let longest_ms = *draw.pick(&[20, 20, 20, 500, 500, 5000]);
             pause(draw, 10, longest_ms).await;
@@ -64,14 +66,20 @@ pub(super) async fn strike(run: &Run, draw: &mut Draw) -> Crashes {
             let (cut_off, others) = hosts.split_first().expect("a cluster has nodes");
             // Only the cut-off node and the crashed ones then have the last writes.
             let (crashed, running) = others.split_at(count.min(others.len()));
-            running.iter().for_each(|other| run.world.request(Action::Cut(*cut_off, *other)));
+            for other in running.iter() {
+                run.world.request(Action::Cut(*cut_off, *other));
+            }
             pause(draw, 0, 200).await;
-            crashed.iter().for_each(|other| run.world.request(Action::Cut(*cut_off, *other)));
+            for other in crashed.iter() {
+                run.world.request(Action::Cut(*cut_off, *other));
+            }
             let cut_at = Instant::now();
             crashes.cut_power(run, draw, crashed).await;
             pause(draw, 1000, 7000).await;
             crashes.cut_off.extend((cut_at.elapsed() >= HARMLESS_CUT).then_some(*cut_off));
-            others.iter().for_each(|other| run.world.request(Action::Mend(*cut_off, *other)));
+            for other in others.iter() {
+                run.world.request(Action::Mend(*cut_off, *other));
+            }
         }
         _ => crashes.cut_power(run, draw, &hosts[..count]).await,
     }
@@ -101,13 +109,19 @@ pub(super) async fn leave_a_bare_majority(
     let (away, majority) = hosts.split_at(hosts.len() / 2);
     let (first, healthy) = majority.split_at(1);
     let link = |action: fn(NodeId, NodeId) -> Action, others: &[NodeId]| {
-        away.iter().for_each(|host| others.iter().for_each(|other| run.world.request(action(*host, *other))));
+        for host in away.iter() {
+            for other in others.iter() {
+                run.world.request(action(*host, *other));
+            }
+        }
     };
     let mut crashes = Crashes::default();
     let mut crash = |hosts: &[NodeId]| {
         crashes.hosts.extend(hosts);
         crashes.times_ms.push(wall_ms());
-        hosts.iter().for_each(|host| run.world.request(Action::CutPower(*host)));
+        for host in hosts.iter() {
+            run.world.request(Action::CutPower(*host));
+        }
     };
     pause(draw, 300, 1800).await;
     if meanwhile.is_none() {
@@ -132,7 +146,11 @@ pub(super) async fn leave_a_bare_majority(
     // The new history gets writes that the minority lacks.
     pause(draw, 0, 1000).await;
     link(Action::Mend, majority);
-    away.iter().filter(|_| is_dead).for_each(|host| run.world.request(Action::Start(*host)));
+    if is_dead {
+        for host in away.iter() {
+            run.world.request(Action::Start(*host));
+        }
+    }
     Ok(crashes)
 }
 
@@ -140,8 +158,8 @@ pub(super) async fn leave_a_bare_majority(
 fn shuffled(run: &Run, draw: &mut Draw) -> Vec<NodeId> {
     let map = run.router.map();
     let shard = *draw.pick(&map.databases[&CACHE].slots.shards());
-    let leader =
-        map.shards[&shard].leader_hint.and_then(|node| host_of(&map, node)).filter(|_| draw.percent(60));
+    let hinted = map.shards[&shard].leader_hint.and_then(|node| host_of(&map, node));
+    let leader = if hinted.is_some() && draw.percent(60) { hinted } else { None };
     let mut hosts: Vec<NodeId> = run.world.scenario.hosts().collect();
     hosts.sort_by_cached_key(|host| (Some(*host) != leader, draw.next_u64()));
     hosts
@@ -153,7 +171,9 @@ async fn stop_gracefully(run: &Run, hosts: &[NodeId]) {
         sleep(TICK).await;
     }
     run.world.stopping.send_replace(BTreeSet::new());
-    hosts.iter().for_each(|host| run.world.request(Action::Start(*host)));
+    for host in hosts.iter() {
+        run.world.request(Action::Start(*host));
+    }
 }
 
 /// Waits until a replica of the cache has a later term than the map.

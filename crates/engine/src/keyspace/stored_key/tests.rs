@@ -3,13 +3,12 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::value::Variant;
 use crate::{
     settings::EngineSettings,
-    value::{End, FieldExpiry, Hash, List, Set, SortedSet},
+    value::{End, FieldExpiry, Hash, List, Set, SortedSet, Variant},
 };
 
-fn text(record: &Record) -> &[u8] {
+fn text(record: &StoredKey) -> &[u8] {
     let ValueRef::Str { bytes, .. } = record.value() else { panic!("a string") };
     bytes
 }
@@ -19,7 +18,7 @@ fn a_blob_gives_back_its_parts() {
     for key_length in [0, 1, 16, 30, 31, 32, 254, 255, 256, 70_000] {
         let key = vec![b'k'; key_length];
         for expiry in [None, Some(77)] {
-            let mut record = Record::string(&key, b"value", StringForm::Raw, expiry);
+            let mut record = StoredKey::string(&key, b"value", StringForm::Raw, expiry);
             assert_eq!((record.key(), record.expiry(), text(&record)), (&key[..], expiry, &b"value"[..]));
             for next in [Some(5), Some(6), None, None] {
                 record.set_expiry(next);
@@ -37,7 +36,7 @@ fn a_blob_gives_back_its_parts() {
 
 #[test]
 fn a_growing_string_keeps_key_and_expiry() {
-    let mut record = Record::string(b"key", b"", StringForm::Auto, Some(4));
+    let mut record = StoredKey::string(b"key", b"", StringForm::Auto, Some(4));
     let mut model = Vec::new();
     for round in 0..100_u8 {
         model.extend_from_slice(&[round; 7]);
@@ -55,7 +54,7 @@ fn a_growing_string_keeps_key_and_expiry() {
 #[test]
 fn a_blob_is_padded_with_zeros() {
     for length_min in [0, 2, 5, 256, 257, 1000] {
-        let mut record = Record::string(b"key", b"abc", StringForm::Auto, Some(4));
+        let mut record = StoredKey::string(b"key", b"abc", StringForm::Auto, Some(4));
         record.string_mut(length_min).unwrap()[1] = b'x';
         let mut model = b"axc".to_vec();
         model.resize(length_min.max(3), 0);
@@ -66,7 +65,7 @@ fn a_blob_is_padded_with_zeros() {
 
 #[test]
 fn access_metadata_survives_overwrite_and_rename_but_not_copy() {
-    let mut record = Record::string(b"key", b"abc", StringForm::Text, Some(4));
+    let mut record = StoredKey::string(b"key", b"abc", StringForm::Text, Some(4));
     record.set_used(0x67_89ab);
     assert_eq!(record.used(), 0x67_89ab);
     record.set_string(b"longer", StringForm::Text, None);
@@ -121,7 +120,7 @@ fn follow<T: Collection + Default>(
     let mut expiry = None;
     let mut model = T::default();
     add(&mut model, b"first");
-    let mut record = Record::new(&key, model.clone().into_value(), expiry);
+    let mut record = StoredKey::new(&key, model.clone().into_value(), expiry);
     for step in steps {
         match step {
             Step::Add(text) => {
@@ -178,7 +177,7 @@ proptest! {
         let settings = EngineSettings::new(1);
         let mut model = Set::default();
         model.add(b"7", &settings);
-        let mut record = Record::new(b"key", model.clone().into_value(), None);
+        let mut record = StoredKey::new(b"key", model.clone().into_value(), None);
         for number in numbers {
             let text = number.to_string();
             let added = model.add(text.as_bytes(), &settings);
@@ -216,10 +215,10 @@ fn another_type_is_left_alone() {
     let settings = EngineSettings::new(1);
     let mut set = Set::default();
     set.add(b"member", &settings);
-    let mut record = Record::new(b"key", set.into_value(), None);
+    let mut record = StoredKey::new(b"key", set.into_value(), None);
     assert!(record.collection::<Hash>().is_none() && !record.is::<Hash>());
     assert!(record.change_collection(|_: &mut Hash| ()).is_none());
-    let mut string = Record::string(b"key", b"\x31value", StringForm::Text, None);
+    let mut string = StoredKey::string(b"key", b"\x31value", StringForm::Text, None);
     assert!(string.collection::<Set>().is_none());
     assert!(string.change_collection(|_: &mut Set| ()).is_none());
     record.set_string(b"text", StringForm::Auto, Some(5));

@@ -8,12 +8,19 @@ use meridian_command::{CommandSpec, EngineCommand, Group, number::parse_i64};
 use meridian_topology::{Feature, Format};
 
 use crate::{
-    keyspace::{Keyspace, Reader, Record},
+    keyspace::{Keyspace, Reader, StoredKey},
     value::ValueRef,
 };
 
+/// The steps of an access check that a script pays for: all of them in today's formats. `is_of_pattern` is true for the
+/// check of a pattern's keys.
+pub(crate) fn paid_steps(format: Format, steps: u64, is_of_pattern: bool) -> u64 {
+    let feature = if is_of_pattern { Feature::ScriptBounds } else { Feature::ScriptFullPrices };
+    if format.has(feature) { steps } else { 0 }
+}
+
 /// Returns the price of a call in Lua instructions, based on the contents of its keys before it runs.
-pub(super) fn work(reader: &Reader<'_>, command: EngineCommand, words: &[&[u8]], format: Format) -> u64 {
+pub(crate) fn work(reader: &Reader<'_>, command: EngineCommand, words: &[&[u8]], format: Format) -> u64 {
     use EngineCommand as C;
     let spec = command.spec();
     let held = || held_bytes(reader, spec, words);
@@ -86,7 +93,7 @@ fn document_values(reader: &Reader<'_>, spec: &CommandSpec, words: &[&[u8]]) -> 
 /// between replicas. Documents count as 0, because their number of values is unknown without a traversal.
 fn held_bytes(reader: &Reader<'_>, spec: &CommandSpec, words: &[&[u8]]) -> usize {
     const ELEMENT: usize = 16;
-    let held = |record: &Record| match record.value() {
+    let held = |record: &StoredKey| match record.value() {
         ValueRef::Str { bytes, .. } => bytes.len(),
         ValueRef::Hash(hash) => hash.len(0) * ELEMENT,
         ValueRef::Set(set) => set.len(0) * ELEMENT,

@@ -15,8 +15,8 @@ use crate::{
 
 /// A key with its value, as stored in a table.
 #[derive(Debug)]
-pub(crate) struct Record {
-    /// The key's hash; [`Record::VACANT`] in a vacant bucket.
+pub(crate) struct StoredKey {
+    /// The key's hash; [`StoredKey::VACANT`] in a vacant bucket.
     hash: u32,
     /// From the lowest bit: whether a blob has an expiry (1 bit), its contents (2 bits: a string's form or
     /// [`COLLECTION`]), its key's length (5 bits, [`LONG_KEY`] if that does not fit), and the LRU or LFU data (24
@@ -25,7 +25,7 @@ pub(crate) struct Record {
     body: RecordBody,
 }
 
-const _: () = assert!(size_of::<Record>() == 24);
+const _: () = assert!(size_of::<StoredKey>() == 24);
 
 #[derive(Debug)]
 enum RecordBody {
@@ -182,18 +182,18 @@ pub(crate) enum OldestReader {
     Redis812,
 }
 
-impl Record {
+impl StoredKey {
     /// The hash of a vacant bucket.
     pub(crate) const VACANT: u32 = 0;
 
     /// The placeholder for a vacant bucket. It allocates nothing.
-    pub(crate) fn vacant() -> Record {
-        Record { hash: Record::VACANT, meta: AtomicU32::new(0), body: RecordBody::Blob(Box::default()) }
+    pub(crate) fn vacant() -> StoredKey {
+        StoredKey { hash: StoredKey::VACANT, meta: AtomicU32::new(0), body: RecordBody::Blob(Box::default()) }
     }
 
     /// A string record, in a single allocation unless it is large.
-    pub(crate) fn string(key: &[u8], value: &[u8], form: StringForm, expiry: Option<u64>) -> Record {
-        let mut record = Record::vacant();
+    pub(crate) fn string(key: &[u8], value: &[u8], form: StringForm, expiry: Option<u64>) -> StoredKey {
+        let mut record = StoredKey::vacant();
         if value.len() > BLOB_STRING_BYTES {
             record.body = large_string(key, value, form, expiry);
         } else {
@@ -203,13 +203,13 @@ impl Record {
     }
 
     /// A record for any value. A string or a small collection takes a single allocation.
-    pub(crate) fn new(key: &[u8], value: Value, expiry: Option<u64>) -> Record {
+    pub(crate) fn new(key: &[u8], value: Value, expiry: Option<u64>) -> StoredKey {
         match value {
             Value::Str(string) if string.bytes().len() <= BLOB_STRING_BYTES => {
-                Record::string(key, string.bytes(), string.form(), expiry)
+                StoredKey::string(key, string.bytes(), string.form(), expiry)
             }
             value => {
-                let mut record = Record::vacant();
+                let mut record = StoredKey::vacant();
                 if let Some((kind, form, bytes)) = value.small_parts()
                     && bytes.len() <= SMALL_BYTES
                 {
@@ -344,7 +344,7 @@ impl Record {
         self.meta.load(Ordering::Relaxed) >> USED_SHIFT
     }
 
-    /// Sets the bits that [`Record::used`] returns.
+    /// Sets the bits that [`StoredKey::used`] returns.
     #[inline]
     pub(crate) fn set_used(&self, used: u32) {
         let old = self.meta.load(Ordering::Relaxed);
@@ -465,9 +465,9 @@ impl Record {
     }
 
     /// A copy for the same position in a table, including its hash and access data.
-    pub(crate) fn duplicate(&self) -> Record {
-        if self.hash == Record::VACANT {
-            return Record::vacant();
+    pub(crate) fn duplicate(&self) -> StoredKey {
+        if self.hash == StoredKey::VACANT {
+            return StoredKey::vacant();
         }
         let mut copy = self.with_key(self.key());
         copy.set_hash(self.hash);
@@ -476,8 +476,8 @@ impl Record {
     }
 
     /// Takes the record out, and leaves an empty string under the same key.
-    pub(crate) fn take_large(&mut self) -> Record {
-        let mut emptied = Record::string(self.key(), &[], StringForm::Auto, None);
+    pub(crate) fn take_large(&mut self) -> StoredKey {
+        let mut emptied = StoredKey::string(self.key(), &[], StringForm::Auto, None);
         emptied.set_hash(self.hash);
         emptied.set_used(self.used());
         std::mem::replace(self, emptied)
@@ -528,7 +528,7 @@ impl Record {
     }
 
     /// The same value under another key.
-    pub(crate) fn renamed(mut self, key: &[u8]) -> Record {
+    pub(crate) fn renamed(mut self, key: &[u8]) -> StoredKey {
         match &mut self.body {
             RecordBody::Object(object) => {
                 object.key = key.into();
@@ -543,26 +543,26 @@ impl Record {
     }
 
     /// A copy under another key, with its expiry.
-    pub(crate) fn copied(&self, key: &[u8]) -> Record {
+    pub(crate) fn copied(&self, key: &[u8]) -> StoredKey {
         let amount = self.value().whole_amount();
         tally::charge(amount.elements * COPY + tally::copying(amount.bytes));
         tally::allocate(amount.bytes);
         self.with_key(key)
     }
 
-    /// Like [`Record::copied`], without a charge: whether it is needed depends on the replica's memory layout.
-    fn with_key(&self, key: &[u8]) -> Record {
+    /// Like [`StoredKey::copied`], without a charge: whether it is needed depends on the replica's memory layout.
+    fn with_key(&self, key: &[u8]) -> StoredKey {
         let expiry = self.expiry();
         match &self.body {
             RecordBody::Blob(bytes) => {
                 let shape = self.shape();
-                let mut copy = Record::vacant();
+                let mut copy = StoredKey::vacant();
                 let value = &bytes[shape.layout(bytes).value..];
                 copy.set_blob(BlobShape::new(key, shape.form(), expiry), blob(key, expiry, &[value]));
                 copy
             }
             RecordBody::Object(object) => {
-                Record::new(key, tally::aside(|| object.value.as_ref().into_value()).0, expiry)
+                StoredKey::new(key, tally::aside(|| object.value.as_ref().into_value()).0, expiry)
             }
         }
     }

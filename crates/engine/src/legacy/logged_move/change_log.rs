@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use meridian_topology::{Feature, Format, Slot, SlotOwner, SlotRange, are_all_slots, have_slot};
 
-use super::order::shard;
 use crate::{
     keyspace::KeyLocation,
+    slot_move::shard,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
@@ -55,7 +55,7 @@ impl ChangeLog {
         ChangeLog { next: u64::from(!format.has(Feature::StreamedMoves)), ..ChangeLog::new(to, runs) }
     }
 
-    pub(super) fn is_kept(&self) -> bool {
+    pub(crate) fn is_kept(&self) -> bool {
         self.next > 0
     }
 
@@ -87,7 +87,7 @@ impl ChangeLog {
     }
 
     /// The number of the next change.
-    pub(super) fn next(&self) -> u64 {
+    pub(crate) fn next(&self) -> u64 {
         self.next
     }
 
@@ -103,7 +103,7 @@ impl ChangeLog {
         }
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.to.shard.0.into());
         put_varint(out, self.to.version);
         put_varint(out, self.next);
@@ -125,7 +125,7 @@ impl ChangeLog {
         }
     }
 
-    pub(super) fn decode(runs: Vec<SlotRange>, input: &mut Input<'_>) -> Result<ChangeLog, CorruptSnapshot> {
+    pub(crate) fn decode(runs: Vec<SlotRange>, input: &mut Input<'_>) -> Result<ChangeLog, CorruptSnapshot> {
         let mut change_log =
             ChangeLog::new(SlotOwner { shard: shard(input)?, version: input.varint()? }, runs);
         change_log.next = input.varint()?;

@@ -1,16 +1,14 @@
 //! Prices the stored data that a command iterates over, in log entries of format 5. Later formats let the data
-//! structures charge for it (`tally.rs`).
-//!
-//! These prices decide the results of released entries, so they never change.
+//! structures charge for it (`budget/tally.rs`).
 
 use meridian_command::{Args, EngineCommand, EngineCommand as C, Group, ReplyError, number::parse_i64};
 
-use super::{
-    Meter,
-    cost::{ELEMENT, RANKED, is_light, number, pay_json_arguments, whole},
-};
 use crate::{
-    keyspace::{Keyspace, Reader, Record},
+    budget::{
+        Meter,
+        cost::{ELEMENT, RANKED, is_light, number, pay_json_arguments, whole},
+    },
+    keyspace::{Keyspace, Reader, StoredKey},
     value::{
         Amount, ValueRef,
         stream::{Producers, StreamId},
@@ -31,7 +29,7 @@ const XADD_OPTIONS: usize = 11;
 /// # Errors
 /// Fails if the command exceeds the budget.
 #[inline(never)]
-pub(super) fn pay<'r>(
+pub(crate) fn pay<'r>(
     meter: &Meter,
     command: EngineCommand,
     args: Args<'_>,
@@ -145,7 +143,7 @@ fn of_data(meter: &Meter, reader: &Reader<'_>, command: C, args: Args<'_>) -> Re
                 meter.reserve(whole.bytes)?
             }
             // The fields of a stream's entries do not count as elements, but are encoded one by one.
-            let is_stream = |record: &Record| matches!(record.value(), ValueRef::Stream(_));
+            let is_stream = |record: &StoredKey| matches!(record.value(), ValueRef::Stream(_));
             let has_fields =
                 command == C::Dump && args.get(0).and_then(|key| reader.peek(key)).is_some_and(is_stream);
             whole.elements * ELEMENT + if has_fields { whole.bytes } else { whole.bytes / 8 }
@@ -197,7 +195,7 @@ fn of_combining(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
 
 fn of_stream(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
     let key = args.get(0).and_then(|key| reader.peek(key));
-    let Some(ValueRef::Stream(stream)) = key.map(Record::value) else { return 0 };
+    let Some(ValueRef::Stream(stream)) = key.map(StoredKey::value) else { return 0 };
     let groups = stream.groups().len();
     let group = || args.get(1).and_then(|name| stream.group(name));
     let pending = || group().map_or(0, |group| group.pending_count());

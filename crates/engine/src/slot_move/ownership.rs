@@ -24,7 +24,7 @@ use crate::{
 ///
 /// A database without any move in the log is served, because the cluster map names this shard.
 #[derive(Debug, Default)]
-pub(crate) struct Home {
+pub(crate) struct Ownership {
     /// Commands planned with a slot version below this are redirected, because commands sent before them may have been
     /// redirected too.
     pub(crate) since: u64,
@@ -65,7 +65,7 @@ pub(crate) enum HostingState {
     Closed(Box<ChangeLog>),
     /// The shard is importing slots: additional ones, or its first of this database.
     Importing(Box<Importing>),
-    /// Other shards own all slots: the given one, except for the slots listed in [`Home::away`].
+    /// Other shards own all slots: the given one, except for the slots listed in [`Ownership::away`].
     Gone(SlotOwner),
     /// The shard serves the database, and has yet to free the keys of slots that other shards own.
     Freeing(Vec<SlotRange>),
@@ -81,12 +81,12 @@ const FREEING: u8 = 5;
 /// need.
 const IN_RUNS: u8 = 16;
 
-impl Home {
+impl Ownership {
     /// The state after a database's first slots, `runs`, have moved here.
-    pub(crate) fn arrived(version: u64, runs: &[SlotRange]) -> Home {
+    pub(crate) fn arrived(version: u64, runs: &[SlotRange]) -> Ownership {
         let mut away = SlotRuns::default();
         away.set(&other_slots(runs), &SlotOwner::default());
-        Home { since: version, changed: version, last: version, away, ..Home::default() }
+        Ownership { since: version, changed: version, last: version, away, ..Ownership::default() }
     }
 
     /// Records that this shard has no slots of the database left: `runs`, the last that it served or was importing,
@@ -139,7 +139,7 @@ impl Home {
         !self.is_served() || have_slot(self.hidden(), slot)
     }
 
-    /// Whether [`Home::lacks`] is true for some slots, because they are hidden or owned by other shards.
+    /// Whether [`Ownership::lacks`] is true for some slots, because they are hidden or owned by other shards.
     pub(crate) fn lacks_some(&self) -> bool {
         !self.away.is_empty() || !self.hidden().is_empty()
     }
@@ -149,8 +149,8 @@ impl Home {
         self.hides(slot) || self.away.get(slot).is_some()
     }
 
-    /// Whether the keys of a slot raise no events and are not evicted. From format 6 on, that includes stray keys, which may
-    /// be the last copy.
+    /// Whether the keys of a slot raise no events and are not evicted. That includes stray keys, which may be the last
+    /// copy.
     pub(crate) fn is_dormant(&self, slot: Slot, format: Format) -> bool {
         if format.has(Feature::StaleSurvivors) { self.lacks(slot) } else { self.hides(slot) }
     }
@@ -191,7 +191,7 @@ impl Home {
     /// The owner of a slot that is hidden here, or, with `checks_away`, of one that is not here at all.
     fn owner_of(&self, slot: Slot, checks_away: bool) -> Option<SlotOwner> {
         if !have_slot(self.hidden(), slot) {
-            return self.away.get(slot).copied().filter(|_| checks_away);
+            return if checks_away { self.away.get(slot).copied() } else { None };
         }
         Some(match &self.standing {
             HostingState::Closed(change_log) => change_log.to,
@@ -221,7 +221,9 @@ impl Home {
 
     /// The slots that other shards own; empty while a move is in progress.
     pub(crate) fn settled_away(&self) -> Vec<SlotRange> {
-        let away = self.away.iter().filter(|_| matches!(self.standing, HostingState::Here));
+        let away: Vec<_> =
+            if matches!(self.standing, HostingState::Here) { self.away.iter().collect() } else { Vec::new() };
+        let away = away.into_iter();
         away.map(|(run, _)| run).collect()
     }
 
@@ -359,28 +361,28 @@ impl Home {
         put_runs(out, runs);
     }
 
-    fn decode(input: &mut Input<'_>) -> Result<Home, CorruptSnapshot> {
+    fn decode(input: &mut Input<'_>) -> Result<Ownership, CorruptSnapshot> {
         let since = input.varint()?;
         let last = input.varint()?;
         let number = input.byte()?;
-        let mut home = Home { since, last, changed: since.max(last), ..Home::default() };
+        let mut ownership = Ownership { since, last, changed: since.max(last), ..Ownership::default() };
         let mut joins = false;
         let mut in_runs = vec![all_slots()];
         if number & IN_RUNS != 0 {
-            home.changed = input.varint()?;
+            ownership.changed = input.varint()?;
             for _ in 0..input.varint()? {
                 let run = runs(input)?;
-                home.away.set(&run, &read_slot_owner(input)?);
+                ownership.away.set(&run, &read_slot_owner(input)?);
             }
             for _ in 0..input.varint()? {
                 let token = input.varint()?;
                 let until = input.varint()?;
-                home.held.insert(token, SlotHold { until_ms: until >> 1, is_last: until & 1 != 0 });
+                ownership.held.insert(token, SlotHold { until_ms: until >> 1, is_last: until & 1 != 0 });
             }
             joins = input.byte()? != 0;
             in_runs = runs(input)?;
         }
-        home.standing = match number & !IN_RUNS {
+        ownership.standing = match number & !IN_RUNS {
             HERE => HostingState::Here,
             LENT => HostingState::Moving(Box::new(ChangeLog::decode(in_runs, input)?)),
             CLOSED => HostingState::Closed(Box::new(ChangeLog::decode(in_runs, input)?)),
@@ -389,7 +391,7 @@ impl Home {
             FREEING => HostingState::Freeing(in_runs),
             _ => return Err(CorruptSnapshot::Malformed),
         };
-        Ok(home)
+        Ok(ownership)
     }
 }
 
@@ -412,10 +414,10 @@ fn read_slot_owner(input: &mut Input<'_>) -> Result<SlotOwner, CorruptSnapshot> 
 }
 
 impl Store {
-    /// Appends the slot move state of the databases that have any: a count, then each database's id and [`Home`].
+    /// Appends the slot move state of the databases that have any: a count, then each database's id and [`Ownership`].
     /// Appends nothing if there are none.
     pub(crate) fn encode_homes(databases: &BTreeMap<u32, Database>, out: &mut Vec<u8>) {
-        let moved = || databases.iter().filter(|(_, database)| !database.home.is_pristine());
+        let moved = || databases.iter().filter(|(_, database)| !database.ownership.is_pristine());
         let count = moved().count();
         if count == 0 {
             return;
@@ -423,7 +425,7 @@ impl Store {
         put_varint(out, count as u64);
         for (id, database) in moved() {
             put_varint(out, u64::from(*id));
-            database.home.encode(out);
+            database.ownership.encode(out);
         }
     }
 
@@ -431,8 +433,8 @@ impl Store {
     pub(crate) fn decode_homes(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         for _ in 0..input.varint()? {
             let id = u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;
-            let home = Home::decode(input)?;
-            self.databases.entry(id).or_insert_with(|| Database::new(id)).home = home;
+            let ownership = Ownership::decode(input)?;
+            self.databases.entry(id).or_insert_with(|| Database::new(id)).ownership = ownership;
         }
         Ok(())
     }
