@@ -36,9 +36,10 @@ impl ClusterConnection {
     /// Fails if the node does not answer, the cluster is not initialized yet, or the credential lacks `role`.
     pub(crate) async fn open(target: &ClusterTarget, role: AdminRole) -> Result<ClusterConnection, Failure> {
         let checked = target.run(async |node| {
-            // Unlike the watcher, this call reports why a cluster is unreachable.
+            // Unlike the watcher, these calls report why a cluster is unreachable, or too old.
             node.leader_members(RPC_TIMEOUT).await?;
             node.require(role, RPC_TIMEOUT).await?;
+            node.status(RPC_TIMEOUT).await?;
             Ok(node.clone())
         });
         let node = Box::pin(checked).await?;

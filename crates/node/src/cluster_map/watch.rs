@@ -7,7 +7,7 @@ use meridian_proto::{
     convert::{MapAssembler, bytes_of_u128},
 };
 use meridian_rt::{Backoff, Retry, blocking};
-use meridian_topology::{ClusterId, ClusterMap, Epoch, NodeId, ShardId};
+use meridian_topology::{ClusterId, ClusterMap, Epoch, NodeId, ShardId, TooOld};
 use tonic::{Code, Status, Streaming};
 
 use crate::{
@@ -135,6 +135,9 @@ impl MapStream {
 
     /// Returns the map that a page completes.
     async fn take(&mut self, page: WatchMapResponse) -> Result<Option<Arc<ClusterMap>>, Status> {
+        if page.delta.is_none() {
+            return Err(Status::unimplemented(TooOld("the node").to_string()));
+        }
         let taken = if page.has_more {
             // The pages of a large map arrive without a pause, and heartbeats share the worker.
             let mut assembler = self.assembler.clone();
