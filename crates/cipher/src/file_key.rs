@@ -14,6 +14,27 @@ pub const CHUNK_OVERHEAD: usize = NONCE_LEN + TAG_BYTES;
 
 const TOO_LONG: &str = "AES-GCM encrypts up to 64 GB at once";
 
+/// Nonces that count up from a random one, for chunks that are too small to draw one each.
+#[derive(Debug)]
+pub struct Nonces(u128);
+
+impl Nonces {
+    /// A new sequence.
+    ///
+    /// # Errors
+    /// [`Error::Random`].
+    pub fn generate() -> Result<Nonces, Error> {
+        let mut first = [0; size_of::<u128>()];
+        fill_random(&mut first[..NONCE_LEN]).map(|()| Nonces(u128::from_le_bytes(first)))
+    }
+
+    fn next(&mut self) -> [u8; NONCE_LEN] {
+        self.0 += 1;
+        let bytes = self.0.to_le_bytes();
+        std::array::from_fn(|at| bytes[at])
+    }
+}
+
 /// The key of one file. A file uses either records, whose nonce is their position, or chunks with random nonces.
 #[derive(Clone, Debug)]
 pub struct FileKey(LessSafeKey);
@@ -54,8 +75,13 @@ impl FileKey {
     /// # Errors
     /// [`Error::Random`]; `out` is then unchanged.
     pub fn seal_chunk(&self, associated: &[u8], text: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
-        let mut nonce = [0; NONCE_LEN];
-        fill_random(&mut nonce)?;
+        self.seal_next_chunk(&mut Nonces::generate()?, associated, text, out);
+        Ok(())
+    }
+
+    /// Like [`FileKey::seal_chunk`], with the next of `nonces`.
+    pub fn seal_next_chunk(&self, nonces: &mut Nonces, associated: &[u8], text: &[u8], out: &mut Vec<u8>) {
+        let nonce = nonces.next();
         out.reserve(text.len() + CHUNK_OVERHEAD);
         out.extend_from_slice(&nonce);
         let start = out.len();
@@ -63,7 +89,6 @@ impl FileKey {
         let nonce = Nonce::assume_unique_for_key(nonce);
         let tag = self.0.seal_in_place_separate_tag(nonce, Aad::from(associated), &mut out[start..]);
         out.extend_from_slice(tag.expect(TOO_LONG).as_ref());
-        Ok(())
     }
 
     /// Decrypts the output of [`FileKey::seal_chunk`] in place, and returns the plaintext, a part of `sealed`.

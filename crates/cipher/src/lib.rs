@@ -9,7 +9,7 @@ mod file_key;
 mod master_key;
 
 pub use data_key::{DataKey, Salt, WrappedKey};
-pub use file_key::{CHUNK_OVERHEAD, FileKey, TAG_BYTES};
+pub use file_key::{CHUNK_OVERHEAD, FileKey, Nonces, TAG_BYTES};
 pub use master_key::{KeyId, MasterKeys};
 use ring::rand::{SecureRandom, SystemRandom};
 

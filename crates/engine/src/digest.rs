@@ -17,7 +17,7 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use crate::{
     engine::ExportChunk,
     idempotency,
-    keyspace::Store,
+    keyspace::{SlotKeys, Store},
     session::Sessions,
     snapshot::{
         CorruptSnapshot, Input, LargeRecord, RunHead, decode_record, encode_record, encode_record_head,
@@ -176,9 +176,9 @@ pub(crate) fn digest(store: &Store, sessions: &Sessions, time_ms: u64) -> u128 {
     let mut bytes = Vec::new();
     other_parts(store, sessions, time_ms, |_, bytes| sum = sum.wrapping_add(hasher().hash(bytes).as_u128()));
     for (database, db_index, keyspace) in store.keyspaces() {
-        for (_, record) in keyspace.tables().flat_map(|(_, table)| table.iter()) {
+        for record in keyspace.slots().flat_map(SlotKeys::iter) {
             bytes.clear();
-            encode_record(&mut bytes, record);
+            encode_record(&mut bytes, &record);
             let mut hasher = record_hasher(database, db_index);
             hasher.write(&bytes);
             sum = sum.wrapping_add(hasher.finish128().as_u128());

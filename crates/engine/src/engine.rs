@@ -10,6 +10,7 @@ mod redirect;
 mod section;
 mod serve;
 mod slot_move;
+mod spill;
 mod transactions;
 
 pub use cost::ExpectedCost;
@@ -43,6 +44,7 @@ use crate::{
     running::RunningScripts,
     session::Sessions,
     snapshot::{WHOLE, Walk},
+    spill::unless_unreadable,
     stats::{DatabaseFigures, Stats, stats, take_figures},
     transaction::KeyVersions,
     verdict::Verdict,
@@ -161,10 +163,18 @@ impl Engine {
 
     /// Applies the entry at log index `index`.
     ///
-    /// An error means that the entry is corrupt or was written by a newer version. The state may then be partially
-    /// changed, and the replica must stop. Commands that the leader proposes must have passed
+    /// An error means that the entry is corrupt or was written by a newer version, or that a key on disk cannot be read. The
+    /// state may then be partially changed, and the replica must stop. Commands that the leader proposes must have passed
     /// [`crate::entry::check_commands`].
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Applied, CorruptEntry> {
+        if !self.is_spilled() {
+            return self.apply_entry(index, entry);
+        }
+        let applied = unless_unreadable(|| self.apply_entry(index, entry));
+        self.if_readable(applied).ok_or(CorruptEntry::Unreadable)?
+    }
+
+    fn apply_entry(&mut self, index: u64, entry: &[u8]) -> Result<Applied, CorruptEntry> {
         let entry_bytes = entry.len();
         let entry = Entry::parse(entry)?;
         self.store.shared.changes.begin_entry(index, entry.format, entry_bytes);

@@ -45,6 +45,9 @@ pub enum CorruptEntry {
     /// The entry is truncated, or its lengths are inconsistent.
     #[error("malformed log entry")]
     Malformed,
+    /// The entry is sound, but a key in this replica's tree could not be read.
+    #[error("the keys on disk cannot be read")]
+    Unreadable,
     /// The entry was written by a newer version.
     #[error("log entry of format {0}, but this version reads at most format {newest}", newest = Format::NEWEST)]
     Format(u8),

@@ -15,7 +15,7 @@ use meridian_command::settings::eviction::{Order, Policy};
 use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, slot_of};
 
 use crate::{
-    keyspace::{Due, KEYS, Keyspace, OwnSettings, Store, StoredKey},
+    keyspace::{Due, KEYS, KeyLocation, Keyspace, OwnSettings, Store, StoredKey},
     local::Local,
     random::Random,
 };
@@ -87,7 +87,7 @@ pub struct Evictor {
 }
 
 /// A position in a keyspace, by slot and hash.
-type Hand = (Slot, u32);
+type Hand = KeyLocation;
 
 /// The numbered database from which eviction candidates are sampled, and how they are scored.
 #[derive(Clone, Copy)]
@@ -180,10 +180,11 @@ impl Evictor {
             if is_absent || !self.may_take_from(store, due.database) {
                 return None;
             }
-            let table = keyspace(store, due.database, due.db_index)?.table(due.place.slot)?;
+            let records =
+                keyspace(store, due.database, due.db_index)?.resident_at(Local::of(store), due.place);
             // Keys with the same hash value may also have the same expiry time.
             let expires = |record: &&StoredKey| record.expiry() == Some(due.at_ms);
-            let mut found = table.iter_equal(due.place.hash).filter(expires).map(|record| {
+            let mut found = records.filter(expires).map(|record| {
                 (
                     Name { database: due.database, db_index: due.db_index, key: record.key().into() },
                     size_of_key(store, record),
@@ -231,8 +232,8 @@ impl Evictor {
     ) -> Option<usize> {
         let Name { database, db_index, key } = &candidate.name;
         let place = store.shared.placing.of(key);
-        let table = keyspace(store, *database, *db_index)?.table(place.slot)?;
-        let record = table.at(table.locate(place.hash, key).ok()?);
+        let mut records = keyspace(store, *database, *db_index)?.resident_at(Local::of(store), place);
+        let record = records.find(|record| record.key() == &**key)?;
         let as_it_was =
             may_go(record, policy) && score(store, policy, *database, record, now_ms) >= candidate.score;
         as_it_was.then(|| size_of_key(store, record))
@@ -278,15 +279,15 @@ impl Evictor {
 
     /// Samples keys at the clock hand and at a random slot. Returns how many of them are evictable.
     fn look_around(&mut self, sampling: Sampling<'_>, keyspace: &Keyspace, samples: usize) -> usize {
-        let Sampling { policy, database, db_index, .. } = sampling;
+        let Sampling { store, policy, database, db_index, .. } = sampling;
         let by_hand = samples.div_ceil(2);
         let random_slot = Slot::new(self.random.below(u64::from(SLOT_COUNT)) as u16).unwrap_or_default();
-        let anywhere = (random_slot, self.random.next() as u32);
+        let anywhere = Hand { slot: random_slot, hash: self.random.next() as u32 };
         let hand = self.hands.get(&(database, db_index)).copied().unwrap_or(anywhere);
         let mut seen = 0;
         let mut look = |from: Hand, wanted: usize| {
             let mut taken = 0;
-            let next = walk(keyspace, from, wanted * LOOKS_PER_SAMPLE, |record| {
+            let next = walk(Local::of(store), keyspace, from, wanted * LOOKS_PER_SAMPLE, |record| {
                 let counts = may_go(record, policy) && self.offer(sampling, record);
                 taken += usize::from(counts);
                 taken < wanted
@@ -309,8 +310,9 @@ impl Evictor {
         let dues = index.around(database, db_index, share).take(samples * LOOKS_PER_SAMPLE);
         let mut seen = 0;
         for due in dues {
-            let Some(table) = keyspace.table(due.place.slot) else { continue };
-            for record in table.iter_equal(due.place.hash).filter(|record| may_go(record, policy)) {
+            for record in
+                keyspace.resident_at(Local::of(store), due.place).filter(|record| may_go(record, policy))
+            {
                 seen += usize::from(self.offer(sampling, record));
             }
             if seen >= samples {
@@ -375,25 +377,23 @@ fn size_of_key(store: &Store, record: &StoredKey) -> usize {
 
 /// Visits keys from a position on, wrapping around the keyspace, until `each` returns false or `looks_max` keys were
 /// visited. Returns the position at which it stopped.
-fn walk(keyspace: &Keyspace, from: Hand, looks_max: usize, mut each: impl FnMut(&StoredKey) -> bool) -> Hand {
-    let mut looks = 0;
+fn walk(
+    local: Local,
+    keyspace: &Keyspace,
+    from: Hand,
+    looks_max: usize,
+    mut each: impl FnMut(&StoredKey) -> bool,
+) -> Hand {
     let mut goes_on = looks_max > 0;
-    let (mut first, mut first_hash) = from;
     // Wrap around at most once.
-    for _ in 0..2 {
-        for (slot, table) in keyspace.tables_from(first) {
-            let start = if slot == first { first_hash } else { 0 };
-            for (hash, record) in table.iter_from(start) {
-                if !goes_on || looks >= looks_max {
-                    return (slot, hash);
-                }
-                looks += 1;
-                goes_on = each(record);
-            }
+    let records = [from, Hand::default()].into_iter().flat_map(|from| keyspace.resident_from(local, from));
+    for (looks, (place, record)) in records.enumerate() {
+        if !goes_on || looks >= looks_max {
+            return place;
         }
-        (first, first_hash) = (Slot::default(), 0);
+        goes_on = each(record);
     }
-    (first, first_hash)
+    Hand::default()
 }
 
 #[cfg(test)]

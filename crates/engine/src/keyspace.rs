@@ -2,21 +2,28 @@
 //!
 //! [`Store`] owns the keys. Commands access one numbered database through [`Reader`] and [`Writer`], which hide
 //! expired keys and keep the expiry index, counters, snapshots and effects up to date. Handlers never access a
-//! [`Table`] directly.
+//! [`Table`] directly. On a replica that has [spilled](crate::spill), the tables are a cache of whole keys over a tree on disk.
 
 mod access;
 mod before_change;
+mod cache;
+mod cold;
+mod cursor;
 mod expiry;
+mod horizon;
 mod indexing;
+mod loans;
 mod own;
 mod place;
 mod prefetch;
 mod reader;
 mod reclaim;
 mod scratch;
+mod seal;
 #[expect(clippy::disallowed_methods, reason = "a segment measures and trims its own buffer")]
 mod segment;
 mod size;
+mod slots;
 mod storage;
 mod stored_key;
 mod table;
@@ -35,20 +42,22 @@ use std::{
 
 use meridian_command::wire::FollowState;
 use meridian_script::LogLimit;
-use meridian_topology::{
-    DatabaseId, Feature, Fence, Format, SIZED_SLOTS, SLOT_COUNT, Slot, SlotRange, have_slot,
-};
+use meridian_topology::{DatabaseId, Feature, Fence, Format, Slot, SlotRange};
 
 pub(crate) use access::Access;
-use expiry::dues;
-pub(crate) use expiry::{Due, Dues, ExpiryEntry, ExpiryIndex, KEYS, PARTS};
+pub use cache::CacheUse;
+use cache::Spill;
+pub(crate) use cursor::{KeyName, SlotKeys, Visited};
+pub(crate) use expiry::{Due, Dues, ExpiryEntry, ExpiryIndex, KEYS, PARTS, dues};
 pub(crate) use own::{Counts, OwnSettings};
 pub(crate) use place::{KeyLocation, Placing};
 pub(crate) use prefetch::{LocatedKeys, prefetch_keys};
 pub(crate) use reader::Reader;
 pub(crate) use scratch::ScratchStore;
+pub(crate) use seal::SealedSpaces;
 use size::Sizes;
 pub use size::{MovingBytes, Size};
+pub(crate) use slots::Keyspace;
 use storage::Storage;
 pub(crate) use stored_key::StoredKey;
 pub(crate) use table::{Position, Table};
@@ -66,8 +75,6 @@ use crate::{
     indexes::Catalogs,
     key_watch::KeyWatch,
     lazy_free::LazyFree,
-    local::Footprint,
-    rdb,
     real_time::RealTime,
     scripts::Scripts,
     settings::EngineSettings,
@@ -79,11 +86,6 @@ use crate::{
 
 /// Number of numbered databases that `SELECT` accepts.
 pub(crate) const DB_COUNT: u8 = 16;
-
-/// Slots per leaf. Tables are found through a two-level index and exist only for slots that hold keys, so a small
-/// database does not pay for 16384 slots.
-const LEAF_SLOTS: usize = u64::BITS as usize;
-const _: () = assert!(LEAF_SLOTS == SIZED_SLOTS as usize, "each leaf counts the memory of one run");
 
 /// All databases of the shard, and their shared state.
 #[derive(Debug)]
@@ -159,6 +161,8 @@ pub(crate) struct StoreContext {
     written: Vec<u32>,
     /// Removed data that has yet to be freed.
     pub(crate) lazy_free: LazyFree,
+    /// `None` until this replica spills. Local to it.
+    spill: Option<Box<Spill>>,
     /// The trial of the current command.
     trial: Option<Box<Trial>>,
 }
@@ -256,6 +260,7 @@ impl Store {
             revises_all: false,
             written: Vec::new(),
             lazy_free: LazyFree::default(),
+            spill: None,
             trial: None,
         };
         // The default database always exists, so that its misses are counted.
@@ -276,10 +281,8 @@ impl Store {
         let database = self.databases.entry(id).or_insert_with(|| Database::new(id));
         let access = Arc::clone(database.access.as_ref().unwrap_or(&self.shared.access));
         let keyspace = database.keyspace_or_new(db_index);
-        let found = keyspace
-            .table(slot)
-            .map_or(Err(Position::default()), |table| table.locate(place.hash, record.key()));
-        let Err(position) = found else { return false };
+        keyspace.mark_dirty(place);
+        let Err(position) = keyspace.position(place, record.key()) else { return false };
         if place.slot != slot {
             return false;
         }
@@ -382,8 +385,19 @@ impl Database {
 
     /// Looks up a key, even an expired one, without recording an access.
     pub(crate) fn stored(&self, db_index: u8, place: KeyLocation, key: &[u8]) -> Option<&StoredKey> {
-        let table = self.keyspace(db_index)?.table(place.slot)?;
-        table.locate(place.hash, key).ok().map(|position| table.at(position))
+        self.keyspace(db_index)?.get(place, key)
+    }
+
+    /// The keys at a location, even expired ones.
+    pub(crate) fn stored_at(&self, db_index: u8, place: KeyLocation) -> impl Iterator<Item = &StoredKey> {
+        self.keyspace(db_index).into_iter().flat_map(move |keyspace| keyspace.at(place))
+    }
+
+    /// Its numbered databases, also the empty ones.
+    fn all_keyspaces_mut(&mut self) -> impl Iterator<Item = (u8, &mut Keyspace)> {
+        (0..)
+            .zip(&mut self.keyspaces)
+            .filter_map(|(db_index, keyspace)| Some((db_index, keyspace.as_deref_mut()?)))
     }
 
     fn keyspace_mut(&mut self, db_index: u8) -> Option<&mut Keyspace> {
@@ -428,287 +442,4 @@ impl Database {
     fn keyspace_or_new(&mut self, db_index: u8) -> &mut Keyspace {
         self.keyspaces[usize::from(db_index)].get_or_insert_default()
     }
-}
-
-/// The keys of one numbered database.
-#[derive(Debug)]
-pub(crate) struct Keyspace {
-    leaves: Vec<Option<Box<Leaf>>>,
-    keys: usize,
-    expiring: usize,
-    /// The sum of all keys' expiry times.
-    expiry_sum_ms: u128,
-    /// Number of keys whose values have expiring parts, such as hash fields.
-    expiring_parts: usize,
-    /// Number of keys for each [`stored_key::OldestReader`].
-    by_reader: [usize; 3],
-    record_bytes: Footprint,
-    /// Bytes of leaves and their tables.
-    leaf_bytes: usize,
-}
-
-/// The tables of the non-empty slots in one range of slots, in slot order.
-#[derive(Debug, Default)]
-struct Leaf {
-    /// A bit for every slot that has a table.
-    slots: u64,
-    keys: usize,
-    record_bytes: Footprint,
-    tables: Vec<Table>,
-}
-
-#[expect(clippy::disallowed_methods, reason = "a leaf measures and trims its own buffer")]
-impl Leaf {
-    /// The index of a slot's table, or the index at which to insert it.
-    #[inline]
-    fn find(&self, at: usize) -> Result<usize, usize> {
-        let before = (self.slots & ((1 << at) - 1)).count_ones() as usize;
-        if self.slots >> at & 1 == 1 { Ok(before) } else { Err(before) }
-    }
-
-    /// The table of a slot, created if necessary.
-    fn table_or_new(&mut self, at: usize) -> &mut Table {
-        let place = self.find(at).unwrap_or_else(|place| {
-            if self.tables.len() == self.tables.capacity() {
-                // Doubling would leave half of a small database's memory unused.
-                self.tables.reserve_exact(1 + self.tables.len() / 8);
-            }
-            self.tables.insert(place, Table::default());
-            self.slots |= 1 << at;
-            place
-        });
-        &mut self.tables[place]
-    }
-
-    /// Removes an empty table.
-    fn remove_table(&mut self, at: usize, place: usize) {
-        self.tables.remove(place);
-        self.slots &= !(1 << at);
-        if self.tables.len() < self.tables.capacity() / 2 {
-            self.tables.shrink_to(self.tables.len() + self.tables.len() / 4);
-        }
-    }
-
-    /// The tables from a slot on, each with its slot.
-    fn tables_from(&self, first: usize) -> impl Iterator<Item = (usize, &Table)> {
-        let (Ok(place) | Err(place)) = self.find(first);
-        let mut slots = self.slots >> first << first;
-        self.tables[place..].iter().map(move |table| {
-            let at = slots.trailing_zeros() as usize;
-            slots &= slots - 1;
-            (at, table)
-        })
-    }
-
-    /// The leaf's size in bytes, excluding its tables' heap allocations.
-    fn size(&self) -> usize {
-        size_of::<Leaf>() + self.tables.capacity() * size_of::<Table>()
-    }
-}
-
-impl Default for Keyspace {
-    fn default() -> Keyspace {
-        let leaves = (0..usize::from(SLOT_COUNT) / LEAF_SLOTS).map(|_| None).collect();
-        Keyspace {
-            leaves,
-            keys: 0,
-            expiring: 0,
-            expiry_sum_ms: 0,
-            expiring_parts: 0,
-            by_reader: [0; 3],
-            record_bytes: Footprint::default(),
-            leaf_bytes: 0,
-        }
-    }
-}
-
-impl Keyspace {
-    /// Number of keys, including those that have expired but are not yet reclaimed.
-    pub(crate) fn keys(&self) -> usize {
-        self.keys
-    }
-
-    /// Number of keys that have an expiry.
-    pub(crate) fn expiring(&self) -> usize {
-        self.expiring
-    }
-
-    /// The average expiry time of those keys; 0 if there are none.
-    pub(crate) fn average_expiry_ms(&self) -> u64 {
-        let average = self.expiry_sum_ms.checked_div(self.expiring as u128).unwrap_or_default();
-        u64::try_from(average).expect("an average is no more than the largest")
-    }
-
-    /// Number of keys whose values have expiring parts.
-    pub(crate) fn expiring_parts(&self) -> usize {
-        self.expiring_parts
-    }
-
-    /// The lowest RDB version that can represent all keys.
-    pub(crate) fn rdb_version(&self) -> u16 {
-        match (self.by_reader, self.expiring_parts) {
-            ([_, 0, 0], 0) => rdb::VERSION,
-            ([_, 0, 0], _) => rdb::VERSION_FIELD_EXPIRY,
-            ([_, _, 0], _) => rdb::VERSION_ARRAY,
-            _ => rdb::VERSION_MEMBER_EXPIRY,
-        }
-    }
-
-    /// Notes that a change of a value may have changed its oldest reader.
-    #[inline]
-    fn reader_changed(&mut self, old: stored_key::OldestReader, new: stored_key::OldestReader) {
-        self.by_reader[old as usize] -= 1;
-        self.by_reader[new as usize] += 1;
-    }
-
-    /// Bytes of all records.
-    pub(crate) fn record_bytes(&self) -> Footprint {
-        self.record_bytes
-    }
-
-    /// The keys and the bytes of their records in each aligned run of [`SIZED_SLOTS`] that has any, with its number.
-    fn run_sizes(&self) -> impl Iterator<Item = (usize, usize, Footprint)> {
-        let leaves = self.leaves.iter().enumerate();
-        leaves.filter_map(|(at, leaf)| leaf.as_deref().map(|leaf| (at, leaf.keys, leaf.record_bytes)))
-    }
-
-    /// Counts that a record of this slot has changed its size.
-    #[inline]
-    fn resized(&mut self, slot: Slot, old: Footprint, new: Footprint) {
-        self.record_bytes = self.record_bytes - old + new;
-        if let Some(leaf) = &mut self.leaves[split(slot).0] {
-            leaf.record_bytes = leaf.record_bytes - old + new;
-        }
-    }
-
-    pub(crate) fn table(&self, slot: Slot) -> Option<&Table> {
-        let (leaf, at) = split(slot);
-        let leaf = self.leaves[leaf].as_deref()?;
-        leaf.find(at).ok().map(|place| &leaf.tables[place])
-    }
-
-    /// The non-empty tables from slot `first` on, in slot order.
-    pub(crate) fn tables_from(&self, first: Slot) -> impl Iterator<Item = (Slot, &Table)> {
-        let (leaf, at) = split(first);
-        let leaves = self.leaves.iter().enumerate().skip(leaf);
-        leaves.filter_map(|(n, leaf)| leaf.as_deref().map(|leaf| (n, leaf))).flat_map(move |(n, found)| {
-            let tables = found.tables_from(if n == leaf { at } else { 0 });
-            tables.map(move |(m, table)| {
-                let slot =
-                    Slot::new((n * LEAF_SLOTS + m) as u16).expect("leaves cover the slots and no more");
-                (slot, table)
-            })
-        })
-    }
-
-    /// All tables that hold keys, in slot order.
-    pub(crate) fn tables(&self) -> impl Iterator<Item = (Slot, &Table)> {
-        self.tables_from(Slot::default())
-    }
-
-    /// How many keys there are in these slots.
-    pub(crate) fn keys_in(&self, runs: &[SlotRange]) -> usize {
-        let mut keys = 0;
-        for (n, leaf) in self.leaves.iter().enumerate() {
-            let Some(leaf) = leaf else { continue };
-            let slot = |at: usize| Slot::new((n * LEAF_SLOTS + at) as u16).unwrap_or_default();
-            let first = slot(0);
-            let last = slot(LEAF_SLOTS - 1);
-            if runs.iter().any(|run| run.first <= first && last <= run.last) {
-                keys += leaf.keys;
-            } else if runs.iter().any(|run| run.first <= last && first <= run.last) {
-                let tables = leaf.tables_from(0).filter(|(at, _)| have_slot(runs, slot(*at)));
-                keys += tables.map(|(_, table)| table.len()).sum::<usize>();
-            }
-        }
-        keys
-    }
-
-    /// The slot that holds the key with this rank (in slot order), and the key's rank within that slot.
-    pub(crate) fn slot_of_rank(&self, rank: usize) -> Option<(Slot, usize)> {
-        let mut rest = rank;
-        for (n, leaf) in self.leaves.iter().enumerate() {
-            let Some(leaf) = leaf else { continue };
-            if rest >= leaf.keys {
-                rest -= leaf.keys;
-                continue;
-            }
-            for (m, table) in leaf.tables_from(0) {
-                let length = table.len();
-                if rest < length {
-                    return Slot::new((n * LEAF_SLOTS + m) as u16).map(|slot| (slot, rest));
-                }
-                rest -= length;
-            }
-        }
-        None
-    }
-
-    /// Bytes of tables and leaves.
-    pub(crate) fn table_bytes(&self) -> Footprint {
-        Footprint::of(size_of::<Keyspace>() + self.leaves.len() * size_of::<usize>() + self.leaf_bytes)
-    }
-
-    fn table_mut(&mut self, slot: Slot) -> Option<&mut Table> {
-        let (leaf, at) = split(slot);
-        let leaf = self.leaves[leaf].as_deref_mut()?;
-        leaf.find(at).ok().map(|place| &mut leaf.tables[place])
-    }
-
-    /// Removes a key from its table, and drops the table and the leaf if they become empty.
-    fn take(&mut self, slot: Slot, position: Position) -> Option<StoredKey> {
-        let (leaf, at) = split(slot);
-        let place = &mut self.leaves[leaf];
-        let found = place.as_mut()?;
-        let at_place = found.find(at).ok()?;
-        let table = &mut found.tables[at_place];
-        let before = table.heap_size();
-        let record = table.remove(position);
-        self.leaf_bytes = self.leaf_bytes - before + table.heap_size();
-        let record_bytes = record.heap_size();
-        found.keys -= 1;
-        found.record_bytes -= record_bytes;
-        if found.keys == 0 {
-            self.leaf_bytes -= found.size();
-            *place = None;
-        } else if table.is_empty() {
-            self.leaf_bytes -= found.size();
-            found.remove_table(at, at_place);
-            self.leaf_bytes += found.size();
-        }
-        self.keys -= 1;
-        self.expiring -= usize::from(record.expiry().is_some());
-        self.expiry_sum_ms -= u128::from(record.expiry().unwrap_or_default());
-        self.expiring_parts -= usize::from(record.part_due().is_some());
-        self.by_reader[record.oldest_reader() as usize] -= 1;
-        self.record_bytes -= record_bytes;
-        Some(record)
-    }
-
-    /// Inserts a new key at the position that a failed lookup returned.
-    fn put(&mut self, place: KeyLocation, position: Position, mut record: StoredKey) {
-        self.keys += 1;
-        self.expiring += usize::from(record.expiry().is_some());
-        self.expiry_sum_ms += u128::from(record.expiry().unwrap_or_default());
-        self.expiring_parts += usize::from(record.part_due().is_some());
-        self.by_reader[record.oldest_reader() as usize] += 1;
-        let record_bytes = record.heap_size();
-        self.record_bytes += record_bytes;
-        let (leaf, at) = split(place.slot);
-        let place_of_leaf = &mut self.leaves[leaf];
-        self.leaf_bytes -= place_of_leaf.as_ref().map_or(0, |leaf| leaf.size());
-        let leaf = place_of_leaf.get_or_insert_default();
-        leaf.keys += 1;
-        leaf.record_bytes += record_bytes;
-        record.set_hash(place.hash);
-        let table = leaf.table_or_new(at);
-        let before = table.heap_size();
-        table.insert(position, record);
-        let grown = table.heap_size();
-        self.leaf_bytes = self.leaf_bytes - before + grown + leaf.size();
-    }
-}
-
-fn split(slot: Slot) -> (usize, usize) {
-    (slot.index() / LEAF_SLOTS, slot.index() % LEAF_SLOTS)
 }

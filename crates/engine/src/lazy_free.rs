@@ -3,7 +3,7 @@
 //! Freeing a collection of a million elements takes as long as a hundred thousand commands. [`crate::Engine::apply`]
 //! therefore returns such values intact, and the caller drops them on a thread where that delays no command.
 
-use std::collections::BTreeSet;
+use std::{any::Any, collections::BTreeSet};
 
 use crate::{
     keyspace::{ExpiryEntry, Keyspace, StoredKey},
@@ -20,6 +20,8 @@ pub struct LazyFree {
     #[expect(clippy::vec_box, reason = "they come in boxes; unpacking would copy them")]
     keyspaces: Vec<Box<Keyspace>>,
     expiries: Vec<BTreeSet<ExpiryEntry>>,
+    /// What a checkpoint has made obsolete.
+    others: Vec<Box<dyn Any + Send + Sync>>,
 }
 
 impl LazyFree {
@@ -29,6 +31,7 @@ impl LazyFree {
             && self.frozen.is_empty()
             && self.keyspaces.is_empty()
             && self.expiries.is_empty()
+            && self.others.is_empty()
     }
 
     /// Number of keys whose values are waiting to be freed.
@@ -64,7 +67,13 @@ impl LazyFree {
     }
 
     pub(crate) fn add_expiries(&mut self, expiries: BTreeSet<ExpiryEntry>) {
-        self.expiries.push(expiries);
+        if !expiries.is_empty() {
+            self.expiries.push(expiries);
+        }
+    }
+
+    pub(crate) fn add_other(&mut self, other: impl Any + Send + Sync) {
+        self.others.push(Box::new(other));
     }
 
     /// Takes all collected values, and leaves this empty.

@@ -37,6 +37,7 @@ mod session;
 mod settings;
 mod slot_move;
 mod snapshot;
+mod spill;
 mod stats;
 mod trace;
 mod transaction;
@@ -70,7 +71,7 @@ pub use indexes::{
     Version, check_json_paths,
 };
 pub use key_watch::is_resent;
-pub use keyspace::{MovingBytes, Size};
+pub use keyspace::{CacheUse, MovingBytes, Size};
 pub use lazy_free::LazyFree;
 pub use meridian_script::sha1_hex;
 pub use observer::{Observed, Observer};
@@ -82,6 +83,10 @@ pub use real_time::RealTime;
 pub use running::RunningScripts;
 pub use slot_move::{CopyPosition, SlotAssignment, SlotCopyError, SlotMoveOrder, SlotMoveReply};
 pub use snapshot::{CorruptSnapshot, Restorer};
+pub use spill::{
+    Checkpoint, CheckpointChunk, Commit, EmptyCache, Fetch, FetchedRows, MemoryTree, SpilledRecords,
+    is_checkpoint,
+};
 pub use stats::{CallCount, DatabaseFigures, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
 pub use trace::{CallTrace, TracedKey};
 pub use value::bloom::BloomFilter;

@@ -13,8 +13,8 @@ mod walks;
 pub(crate) use codec::{Input, decode_record, encode_record, encode_record_head, put_bytes, put_varint};
 pub(crate) use restore::RunHead;
 pub use restore::{CorruptSnapshot, Restorer};
-pub(crate) use walk::{LargeRecord, Walk};
-pub(crate) use walks::{WHOLE, Walks};
+pub(crate) use walk::{LargeRecord, SlotRecords, Walk};
+pub(crate) use walks::{CHECKPOINT, WHOLE, Walks};
 
 /// The snapshot version that this build writes. It also reads earlier ones.
 const VERSION: u8 = 2;
@@ -28,7 +28,7 @@ const MAGIC: [u8; 4] = *b"MSNP";
 /// Tag of the head item. Every item begins with such a one-byte tag.
 const HEAD: u8 = 1;
 const RECORDS: u8 = 2;
-const END: u8 = 3;
+pub(crate) const END: u8 = 3;
 /// Watches and blocked clients; omitted if there have never been any.
 const KEY_WATCH: u8 = 4;
 /// Scripts and functions; omitted if there have never been any.
@@ -72,3 +72,5 @@ const WORK_LIMITS: u8 = 52;
 const RECENT_CHANGES: u8 = 53;
 /// The relation of the shard's time to the real time; omitted if there is no lead.
 const REAL_TIME: u8 = 60;
+/// The spilled numbered databases. It is the first chunk of a checkpoint, whose end item does not count their keys.
+pub(crate) const SPACES: u8 = 61;

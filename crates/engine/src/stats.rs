@@ -207,7 +207,6 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions, count: usize) -> Stats {
 fn keyspaces(store: &Store, database: &Database) -> impl Iterator<Item = KeyspaceStats> {
     database.keyspaces().filter_map(move |(db_index, keyspace)| {
         let keys = database.visible_keys(db_index, store.shared.format);
-        let expiries = store.shared.expiries.iter().map(|index| index.bytes_of(database.id, db_index));
         (keys > 0 && database.ownership.is_served()).then(|| KeyspaceStats {
             database: DatabaseId(database.id),
             db_index,
@@ -217,7 +216,7 @@ fn keyspaces(store: &Store, database: &Database) -> impl Iterator<Item = Keyspac
             average_expiry_ms: keyspace.average_expiry_ms(),
             expiring_parts: keyspace.expiring_parts(),
             table_bytes: keyspace.table_bytes().bytes(Local::of(store)),
-            expiry_bytes: expiries.sum(),
+            expiry_bytes: keyspace.expiry_bytes(),
         })
     })
 }

@@ -512,6 +512,7 @@ fn local_replicas(
     let leaders = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers), options.audit.clone()));
     let shards = Arc::new(Shards::new(options.limits.backlog_bytes, options.limits.spool_bytes));
     let local_replicas = Arc::new(LocalReplicas {
+        key_cache: crate::shard::KeyCache::new(options.limits.key_cache_bytes, shards.format().clone()),
         node: id,
         current_map,
         host: raft,

@@ -110,7 +110,7 @@ pub struct NodeOptions {
     pub drills: Option<FaultHooks>,
 }
 
-/// The size limits of a node's write-ahead log, spool and backlogs.
+/// The size limits of a node's write-ahead log, spool, backlogs and keys in memory.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimits {
     /// Size of a segment file, once the log has grown.
@@ -123,6 +123,8 @@ pub struct LogLimits {
     pub spool_bytes: u64,
     /// Bytes of changes that are kept in memory for feeds, for all replicas together.
     pub backlog_bytes: u64,
+    /// Bytes of keys in memory, for all replicas together, beyond which they spill into trees on disk. `None`: none spills.
+    pub key_cache_bytes: Option<u64>,
 }
 
 impl Default for LogLimits {
@@ -134,6 +136,7 @@ impl Default for LogLimits {
             snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
             spool_bytes: 2 << 30,
             backlog_bytes: 256 << 20,
+            key_cache_bytes: crate::shard::test_cache::bytes(),
         }
     }
 }

@@ -23,6 +23,7 @@ pub(crate) mod figures;
 mod follower_read;
 pub(crate) mod hashes;
 mod index_status;
+mod key_cache;
 mod lazy_free;
 pub(crate) mod load;
 pub(crate) mod log_space;
@@ -41,6 +42,7 @@ pub(crate) mod slot_move;
 pub(crate) mod spooler;
 mod state;
 mod statistics;
+pub(crate) mod test_cache;
 mod tracking;
 
 use std::{
@@ -71,6 +73,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::{activity::NodeActivity, health::clock::NodeClock, hot_keys::HotKeys};
+pub use key_cache::KeyCache;
 pub use load::WriteStage;
 pub use memory::NodeMemory;
 use proposer::Proposer;
@@ -152,6 +155,7 @@ impl Shard {
         tokio::spawn(blocked_clients::supervise(Arc::downgrade(&shard)));
         tokio::spawn(scripts::end_without_lease(Arc::downgrade(&shard)));
         tokio::spawn(search::keep_current(Arc::downgrade(&shard.state)));
+        tokio::spawn(state::spilling::supervise(Arc::downgrade(&shard.state), shard.group.clone()));
         shard
     }
 
@@ -269,7 +273,8 @@ impl Replica for Shard {
             // A read of moved slots is queued too, so that the log redirects commands in their order of
             // arrival.
             ReadAttempt::Answered(
-                Ok(_) | Err(ReadError::NeedsTick | ReadError::Moved | ReadError::Locked),
+                Ok(_)
+                | Err(ReadError::NeedsTick | ReadError::Moved | ReadError::Locked | ReadError::Unreadable),
             )
             | ReadAttempt::Busy
             | ReadAttempt::Learns => LocalReadReply::Queue,

@@ -41,7 +41,7 @@ pub enum LogError {
 /// Default filters for libraries that log more than an operator needs. The user's filter overrides them. The openraft
 /// modules that are off log an error when a replica is closed with a request in flight.
 pub const QUIET: &str = "openraft=error,openraft::core::heartbeat=off,openraft::raft::api::management=off,\
-                     openraft::raft::raft_inner=off,h2=warn,meridian_trace=off";
+                     openraft::raft::raft_inner=off,h2=warn,lsm_tree=error,sfa=error,meridian_trace=off";
 
 /// Installs the logger and the panic hook. `filter` is a level such as `info` or `warn`, or per-module directives such
 /// as `info,meridian_raft=debug`. `default` is the level of modules that `filter` does not cover.

@@ -1,7 +1,8 @@
 //! The supervisor task of a replica: compacts its log, and publishes leadership changes and failures.
 //!
 //! A log that exceeds its limit is replaced by a snapshot, except for a tail from which slightly lagging followers
-//! catch up. The limit grows with the state, so that a large state is not rewritten too often.
+//! catch up. The limit grows with the state, so that a large state is not rewritten too often. A spilled state is
+//! dear to send, so its log is also kept for a transfer, and up to a tenth of its size for a member that lags.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -9,7 +10,7 @@ use meridian_topology::Format;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::{
-    group::{Group, Leadership, leadership_of},
+    group::{Group, Leadership, leadership_of, matched},
     replica::{RaftReplica, send_now},
     types::LogId,
 };
@@ -88,9 +89,10 @@ pub(crate) async fn supervise(replica: Arc<RaftReplica>, limit: CompactionLimit)
         }
     }
     if !replica.stop.is_cancelled() {
-        let why = replica.with_metrics(|metrics| metrics.running_state.clone().err());
+        let fatal = replica.with_metrics(|metrics| metrics.running_state.clone().err());
         // openraft's task may have panicked without recording an error.
-        let why = lost.or_else(|| why.map(|fatal| fatal.to_string()));
+        let why = lost.or_else(|| replica.progress.stopped_for.get().cloned());
+        let why = why.or_else(|| fatal.map(|fatal| fatal.to_string()));
         let why = why.unwrap_or_else(|| "a bug: the log has the panic".to_owned());
         tracing::error!(shard = %replica.shard, why, "the replica has stopped");
         replica.failure.send_replace(Some(why));
@@ -131,7 +133,6 @@ fn cut_off(replica: &RaftReplica, limit: CompactionLimit, snapshot: Option<LogId
     let Some(snapshot) = snapshot else {
         return;
     };
-    replica.progress.set_snapshot_at(limit.next(replica.snapshots.length()));
     let (first, last) = replica.with_metrics(|metrics| {
         let first = metrics.purged.as_ref().map_or(0, |purged| purged.index() + 1);
         (first, metrics.last_log_index.map_or(0, |last| last + 1))
@@ -140,10 +141,23 @@ fn cut_off(replica: &RaftReplica, limit: CompactionLimit, snapshot: Option<LogId
     let entry_bytes = (replica.progress.log_bytes() / entries).max(1);
     let without_tail = replica.progress.without_tail.load(Ordering::Relaxed);
     let tail = if without_tail { 0 } else { limit.tail() };
-    let upto = snapshot.index().saturating_sub(tail / entry_bytes);
+    let usual = snapshot.index().saturating_sub(tail / entry_bytes);
+    let needed =
+        if without_tail { None } else { still_needed(replica, first, snapshot.index(), entry_bytes) };
+    let upto = needed.map_or(usual, |needed| needed.min(usual));
+    replica.progress.set_snapshot_at(limit.next(replica.snapshots.length()) + (usual - upto) * entry_bytes);
     if upto >= first && send_now(replica.raft.trigger().purge_log(upto)).is_none() {
         tracing::warn!(shard = %replica.shard, "log not purged: the replica is overloaded or has stopped");
     }
+}
+
+/// The lowest index after which a transfer or a member needs the entries of a spilled replica. The log begins at `first`.
+fn still_needed(replica: &RaftReplica, first: u64, snapshot: u64, entry_bytes: u64) -> Option<u64> {
+    let oldest = snapshot.saturating_sub(replica.snapshots.tree_bytes() / 10 / entry_bytes);
+    let members: Vec<u64> =
+        replica.with_metrics(|metrics| matched(metrics).map(|(_, index)| index).collect());
+    let members = members.into_iter().filter(|index| *index >= oldest);
+    members.chain(replica.snapshots.index_in_transfer()).filter(|index| index + 1 >= first).min()
 }
 
 #[cfg(test)]

@@ -278,6 +278,17 @@ impl Group {
         self.0.timeouts.timing().round_trip()
     }
 
+    /// Stops the replica, because its state can no longer be read. It answers no read from this call on.
+    pub fn fail(&self, why: String) -> BoxFuture<'_, ()> {
+        self.0.progress.stopped_for.get_or_init(|| why);
+        self.0.progress.break_off();
+        Box::pin(async {
+            if let Err(error) = self.0.raft.try_shutdown().await {
+                tracing::debug!(shard = %self.0.shard, %error, "the replica had failed already");
+            }
+        })
+    }
+
     /// Waits until the replica has stopped on a disk error or a bug, and returns the reason. `None`: it was closed.
     pub fn stopped(&self) -> impl Future<Output = Option<String>> + Send + 'static {
         let mut failure = self.0.failure.subscribe();
@@ -517,7 +528,7 @@ fn role(metrics: &Metrics) -> Role {
 }
 
 /// On the leader: each replica with its match index.
-fn matched(metrics: &Metrics) -> impl Iterator<Item = (u64, u64)> + '_ {
+pub(crate) fn matched(metrics: &Metrics) -> impl Iterator<Item = (u64, u64)> + '_ {
     let replication = metrics.replication.iter().flatten();
     replication.map(|(node, matched)| (*node, matched.as_ref().map_or(0, |id| id.index())))
 }

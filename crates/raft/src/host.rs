@@ -387,7 +387,8 @@ impl RaftHost {
         Ok(Group(replica))
     }
 
-    /// Loads a replica's vote record, after finishing any interrupted removal. Fails if its snapshot is damaged.
+    /// Loads a replica's vote record, after finishing any interrupted removal or checkpoint. Fails if its snapshot or its tree is
+    /// damaged.
     async fn last_vote(
         &self,
         shard: ShardId,
@@ -400,6 +401,8 @@ impl RaftHost {
             tombstone::write_tombstone(&self.log, snapshots, shard.0).await.map_err(failed)?;
         }
         let (vote, record) = VoteRecord::load(&log).map_err(failed)?;
+        let files = self.snapshots.clone();
+        meridian_rt::blocking::offload(move || files.recover(shard.0)).await.map_err(failed)?;
         let Some(why) = self.snapshots.damage(shard.0) else { return Ok((vote, record)) };
         self.groups.damaged.lock().extend(vote.map(|vote| (shard.0, vote)));
         Err(OpenReplicaError::Damaged(why))

@@ -54,7 +54,7 @@ pub use error::{BootstrapError, LeaderTransferError, MembershipError, OpenReplic
 pub use group::{Group, GroupStatus, Leadership, ProposalCallback, Role};
 pub use host::{HostOptions, RaftHost, RaftServer, SNAPSHOT_LOG_BYTES, SURPLUS_DELAY};
 pub use link::AddressBook;
-pub use machine::{ProposalReply, SnapshotSource, StateMachine};
+pub use machine::{Expansion, ProposalReply, SnapshotSource, StateMachine};
 pub use recover::force_single_voter;
 pub use service::RaftPeerService;
 pub use timing::Timing;

@@ -17,8 +17,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt};
+use futures_util::{Stream, TryStreamExt, future::BoxFuture};
 use meridian_rt::{blocking::offload, clock::Instant};
+use meridian_storage::{SnapshotFile, SnapshotWriter};
 use meridian_topology::{DatabaseId, Format, OwnedBytes};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder,
@@ -39,6 +40,9 @@ const APPLY_TIME_SLICE: Duration = Duration::from_millis(2);
 
 /// The state machine's reply to a proposal.
 pub type ProposalReply = Box<dyn Any + Send>;
+
+/// Turns the chunks of a checkpoint's file into those of an ordinary snapshot, always with the same bytes.
+pub type Expansion = Box<dyn Fn(Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> + Send + Sync>;
 
 /// The replicated state: a function of the entries that were applied to it.
 pub trait StateMachine: Send + Sync + 'static {
@@ -90,6 +94,20 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
+    /// What the next proposal has to wait for, because a snapshot in progress cannot keep up. Called before each proposal.
+    fn backpressure(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
+    /// `Some` if the snapshot with this id and first chunk is a *checkpoint*: a part of its state is outside its file.
+    ///
+    /// # Errors
+    /// If that part is no longer available.
+    fn expansion(&self, snapshot: u128, first_chunk: &[u8]) -> io::Result<Option<Expansion>> {
+        let _ = (snapshot, first_chunk);
+        Ok(None)
+    }
+
     /// Begins a snapshot of the state as of the last entry that was applied. Called between two applies; must be cheap.
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource>;
 
@@ -111,6 +129,19 @@ pub trait SnapshotSource: Send {
     /// The databases whose data the last chunk has.
     fn owners(&mut self) -> Vec<OwnedBytes> {
         Vec::new()
+    }
+
+    /// Installs the file that has all chunks. Returns the group's newest snapshot.
+    ///
+    /// # Errors
+    /// If the disk fails. The older snapshot then remains.
+    fn finish(&mut self, file: SnapshotWriter) -> io::Result<SnapshotFile> {
+        file.finish()
+    }
+
+    /// A source of the remaining chunks, if one is cheap to make. A transfer resumes from there.
+    fn bookmark(&self) -> Option<Box<dyn SnapshotSource>> {
+        None
     }
 }
 
@@ -217,6 +248,9 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
         let mut running_since = Instant::now();
         let mut read_ahead = Vec::new().into_iter();
         while let Some((entry, responder)) = entries.try_next().await? {
+            if let Some(caught_up) = self.machine.backpressure() {
+                self.progress.closed.run_until_cancelled(caught_up).await;
+            }
             if self.is_closed() {
                 // openraft expects the stream to be consumed.
                 continue;
@@ -308,7 +342,8 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        self.snapshots.latest()
+        let purged = self.progress.log().state().purged.map_or(0, |purged| purged.index);
+        self.snapshots.for_transfer(purged)
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeSet,
-    sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    },
 };
 
 use meridian_storage::GroupLog;
@@ -35,6 +38,8 @@ pub(crate) struct ApplyProgress {
     snapshot_at: AtomicU64,
     /// An entry was applied only in part.
     broken: AtomicBool,
+    /// Why the replica's owner has stopped it.
+    pub(crate) stopped_for: OnceLock<String>,
     /// A restore has failed because the snapshot is corrupt.
     pub(crate) is_damaged: AtomicBool,
     /// The replicas whose state has diverged from the group's.
@@ -63,6 +68,7 @@ impl ApplyProgress {
             begun: AtomicU64::new(0),
             snapshot_at: AtomicU64::new(snapshot_at),
             broken: AtomicBool::new(false),
+            stopped_for: OnceLock::new(),
             is_damaged: AtomicBool::new(false),
             quarantined: RwLock::default(),
             restoring: watch::Sender::new(RestoreStatus::Done),

@@ -52,6 +52,11 @@ pub trait Disk: Send + Sync + 'static {
         let _ = (path, words);
         Ok(None)
     }
+    /// Whether the files exist only behind this trait, so that no library can open them by their paths.
+    fn is_simulated(&self) -> bool {
+        false
+    }
+
     /// The artificial latency that callers add to each log sync, for simulations and drills. A simulated device has no
     /// latency of its own.
     fn sync_delay(&self) -> Duration {

@@ -23,6 +23,8 @@ pub const LOG_FOLDER: &str = "log";
 pub const SNAPSHOTS_FOLDER: &str = "snapshots";
 /// The folder of the archive's spool, inside the data directory.
 pub const SPOOL_FOLDER: &str = "spool";
+/// The folder of the trees of spilled replicas, inside the data directory.
+pub const TREES_FOLDER: &str = "trees";
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "lock";
@@ -32,7 +34,7 @@ const TITLE: &str = "meridian data directory, format ";
 const IDENTITY_BYTES: usize = 512;
 
 /// The entries that a process may create in its data directory, and the one that a file system creates at its root.
-const OWN_ENTRIES: [&str; 18] = [
+const OWN_ENTRIES: [&str; 19] = [
     "applying",
     LOCK_FILE,
     IDENTITY_FILE,
@@ -44,6 +46,7 @@ const OWN_ENTRIES: [&str; 18] = [
     LOG_FOLDER,
     SNAPSHOTS_FOLDER,
     SPOOL_FOLDER,
+    TREES_FOLDER,
     "salvage",
     "map",
     "map.next",

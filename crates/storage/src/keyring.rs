@@ -1,4 +1,4 @@
-//! Holds the keys of a process: the operator's master keys, and the data keys of its log, snapshots and spool.
+//! Holds the keys of a process: the operator's master keys, and the data keys of its log, snapshots, spool and trees.
 //!
 //! Data keys are numbered from 1, and [`PLAIN`] stands for no encryption. Every segment and snapshot names its data key
 //! in its header ([`KeyHeader`]), so there is no registry of files. New files use the *current* key.
@@ -26,10 +26,10 @@ use tokio::sync::watch;
 use self::file::KeysFile;
 use crate::{
     OpenError,
-    directory::{LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER},
+    directory::{LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER, TREES_FOLDER},
     log,
     read_only::ReadOnlyDisk,
-    snapshot, spool,
+    snapshot, spool, tree,
 };
 
 /// The number that stands for no data key.
@@ -339,9 +339,11 @@ impl Keyring {
         };
         used.extend(uses(&file)?.iter().map(|used| used.number));
         // A power failure must not bring back a deleted file whose key is gone.
-        for folder in [LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER] {
+        for folder in [LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER, TREES_FOLDER] {
             match file.disk.sync_dir(&file.directory.join(folder)) {
-                Err(error) if folder == SPOOL_FOLDER && error.kind() == io::ErrorKind::NotFound => {}
+                Err(error)
+                    if [SPOOL_FOLDER, TREES_FOLDER].contains(&folder)
+                        && error.kind() == io::ErrorKind::NotFound => {}
                 synced => synced?,
             }
         }
@@ -388,7 +390,7 @@ fn no_master() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, "the node was started without a master key")
 }
 
-/// Reads the headers of all segments, spares, snapshots and spool files.
+/// Reads the headers of all segments, spares, snapshots, spool files and trees.
 fn uses(file: &KeysFile) -> io::Result<Vec<KeyUse>> {
     type Inspect = fn(&dyn Disk, &Path) -> io::Result<Option<KeyUse>>;
     let mut uses = Vec::new();
@@ -396,6 +398,7 @@ fn uses(file: &KeysFile) -> io::Result<Vec<KeyUse>> {
         (LOG_FOLDER, log::key_use as Inspect),
         (SNAPSHOTS_FOLDER, snapshot::key_use),
         (SPOOL_FOLDER, spool::key_use),
+        (TREES_FOLDER, tree::key_use),
     ] {
         let folder = file.directory.join(folder);
         // A file may be renamed between the listing and its inspection, so the scan repeats until none has vanished.

@@ -5,8 +5,10 @@
 //!
 //! `0000000003-0000000000000012.snapshot` is the 12th snapshot of group 3. `….partial` is being received; it survives
 //! a restart, and a transfer of the same snapshot resumes in it. `….tmp` is being built, and is deleted after a crash.
+//! `….pending` belongs to a [checkpoint](crate::Spill). The store also holds the trees, so that they go with their snapshots.
 
 mod format;
+mod pending;
 mod read;
 mod rewrite;
 mod write;
@@ -32,9 +34,11 @@ use self::format::{SnapshotHeader, Trailer};
 pub(crate) use self::rewrite::key_use;
 pub use self::{read::SnapshotReader, write::SnapshotWriter};
 use crate::{
-    Keyring, OpenError,
+    Keyring, OpenError, TREES_FOLDER,
     keyring::FileCipher,
     read_only::{ReadOnlyDisk, names},
+    spill::GroupTrees,
+    tree::TreeFolder,
 };
 
 /// A handle to a node's snapshot store; clones share it.
@@ -47,6 +51,8 @@ struct Store {
     keys: Keyring,
     temporaries: AtomicU64,
     state: Mutex<StoreState>,
+    tree_folder: Arc<TreeFolder>,
+    trees: Mutex<BTreeMap<u32, Arc<GroupTrees>>>,
 }
 
 /// Where the state in a snapshot comes from.
@@ -102,7 +108,26 @@ impl Snapshots {
         disk.sync_dir(directory).map_err(OpenError::io(directory))?;
         let directory = directory.to_owned();
         let temporaries = AtomicU64::new(0);
-        Ok(Snapshots(Arc::new(Store { disk, directory, keys, temporaries, state: Mutex::new(state) })))
+        let tree_folder =
+            TreeFolder::new(Arc::clone(&disk), directory.with_file_name(TREES_FOLDER), keys.clone());
+        let state = Mutex::new(state);
+        Ok(Snapshots(Arc::new(Store {
+            disk,
+            directory,
+            keys,
+            temporaries,
+            state,
+            tree_folder,
+            trees: Mutex::default(),
+        })))
+    }
+
+    pub(crate) fn tree_folder(&self) -> &Arc<TreeFolder> {
+        &self.0.tree_folder
+    }
+
+    pub(crate) fn trees_of(&self, group: u32) -> Arc<GroupTrees> {
+        Arc::clone(self.0.trees.lock().entry(group).or_default())
     }
 
     /// Fails if [`Snapshots::open_with`] would reject the files. Returns whether there is any snapshot.
@@ -135,9 +160,10 @@ impl Snapshots {
             .collect()
     }
 
-    /// The error message if a group's newest snapshot is corrupt and could not be opened.
+    /// The error message if a group's newest snapshot is corrupt and could not be opened, or its tree was found damaged.
     pub fn damage(&self, group: u32) -> Option<String> {
-        self.0.state.lock().damaged.get(&group).map(|(_, why)| why.clone())
+        let of_file = self.0.state.lock().damaged.get(&group).map(|(_, why)| why.clone());
+        of_file.or_else(|| Some(self.trees_of(group).damage()?.to_string()))
     }
 
     /// Begins to build a snapshot of a group. `meta` is opaque metadata for the file's header. `newest` is the id of
@@ -172,11 +198,16 @@ impl Snapshots {
         writer
     }
 
-    /// Deletes a group's snapshots. A file that is being read is deleted when its last handle is dropped.
+    /// Deletes a group's snapshots and trees. A file that is being read is deleted when its last handle is dropped.
     ///
     /// # Errors
     /// If the disk fails.
     pub fn remove_group(&self, group: u32) -> io::Result<()> {
+        self.trees_of(group).remove(self.tree_folder(), group, || self.remove_files(group))
+    }
+
+    fn remove_files(&self, group: u32) -> io::Result<()> {
+        self.pending(group)?.into_iter().try_for_each(pending::PendingFile::discard)?;
         let mut state = self.0.state.lock();
         if let Some(numbered) = state.latest.remove(&group) {
             numbered.file.supersede();
@@ -325,7 +356,7 @@ fn scan(
                 }
             }
             Named::Temporary => obsolete.push(directory.join(name)),
-            Named::Partial(_) | Named::Other => {}
+            Named::Partial(_) | Named::Pending(..) | Named::Other => {}
         }
     }
     let mut state = StoreState::default();
@@ -363,6 +394,8 @@ fn open_whole(
 enum Named {
     Whole(u32, u64),
     Partial(u32),
+    /// With its own id, and that of the snapshot which it replaces.
+    Pending(u32, (u128, Option<u128>)),
     Temporary,
     Other,
 }
@@ -381,6 +414,9 @@ fn parse_name(name: &str) -> Named {
             number.parse().map_or(Named::Other, |number| Named::Whole(group, number))
         }
         Some((group, _, "partial")) => Named::Partial(group),
+        Some((group, ids, "pending")) => {
+            pending::parse_ids(ids).map_or(Named::Other, |ids| Named::Pending(group, ids))
+        }
         Some((_, _, "tmp")) => Named::Temporary,
         _ => Named::Other,
     }

@@ -34,6 +34,7 @@ mod reads;
 mod recording;
 mod restore_mark;
 mod revocations;
+mod rows;
 mod runs;
 mod scaling;
 mod settings;
@@ -85,6 +86,7 @@ pub use reads::{ParseReadLevelError, ReadLevel};
 pub use recording::Recording;
 pub use restore_mark::{RestoreIntent, RestoreMark, RestoreStage};
 pub use revocations::Revocations;
+pub use rows::{RowChange, RowIter, RowKey, RowRange, Rows};
 pub use runs::{SlotRuns, are_all_slots, are_valid_ranges, have_slot, other_slots, slot_count};
 pub use scaling::{
     BUSY_PERMILLE_MAX, NODE_MEMORY_PERMILLE_MAX, NodeCapacity, ParseScalingModeError, Relocation,

@@ -1,8 +1,8 @@
 //! The engine alone, called like a server: no log, no shard, no network.
 
 use bytes::Bytes;
-use meridian_command::{Command, EngineCommand, Protocol, resolve};
-use meridian_engine::{Effect, Engine, ReadError};
+use meridian_command::{Command, EngineCommand, Protocol, resolve, wire};
+use meridian_engine::{Effect, EmptyCache, Engine, ReadError};
 use meridian_topology::DatabaseId;
 use meridian_transfer::BareEngine;
 
@@ -11,10 +11,12 @@ use crate::case::Target;
 /// Orders keys inside their slots; any will do.
 const HASH_SEED: u128 = 7;
 
-/// An engine, and every entry that it applied.
+/// An engine, and every entry that it applied. A twin whose cache drops every key after each entry must answer alike.
 #[derive(Debug)]
 pub struct Bare {
     bare: BareEngine,
+    twin: BareEngine,
+    cache: EmptyCache,
     entries: Vec<Bytes>,
     events: Vec<String>,
     /// Of the calls to come.
@@ -32,6 +34,8 @@ impl Bare {
     pub fn new(protocol: Protocol, now_ms: u64) -> Bare {
         Bare {
             bare: BareEngine { engine: Engine::new(HASH_SEED) },
+            twin: BareEngine { engine: Engine::new(HASH_SEED) },
+            cache: EmptyCache::default(),
             entries: Vec::new(),
             events: Vec::new(),
             protocol,
@@ -94,10 +98,15 @@ impl Bare {
             again.apply(index as u64 + 1, entry).expect("the entry was applied before");
         }
         assert_eq!(again.digest(), self.bare.engine.digest());
+        assert_eq!(again.digest(), self.twin.engine.digest());
     }
 
     fn apply(&mut self, record: &[u8]) -> Vec<u8> {
         let applied = self.bare.apply(record, self.now_ms).expect("a section without a session is executed");
+        let cold = self.twin.apply(record, self.now_ms).expect("a section without a session is executed");
+        self.cache.drop_keys(&mut self.twin.engine);
+        assert_alike(record, &applied.reply, &cold.reply);
+        assert_eq!(cold.effects, applied.effects, "with an empty cache: {}", record.escape_ascii());
         self.entries.push(applied.entry);
         for effect in &applied.effects {
             let Effect::Event { name, key, subkeys, .. } = effect else { continue };
@@ -115,12 +124,28 @@ impl Bare {
     fn read(&mut self, record: &[u8]) -> Vec<u8> {
         let mut replies = Vec::new();
         let read = self.bare.engine.read(DatabaseId::DEFAULT, self.now_ms, record, &mut replies);
+        let mut cold = Vec::new();
+        assert_eq!(self.twin.engine.read(DatabaseId::DEFAULT, self.now_ms, record, &mut cold), read);
+        assert_alike(record, &replies, &cold);
         match read {
             Ok(()) => BareEngine::reply(&replies).expect("a read has one reply").to_vec(),
             Err(ReadError::NeedsTick) => self.apply(record),
             Err(error) => panic!("{error}"),
         }
     }
+}
+
+/// Panics unless the twin has given the same reply, or the command reports a fact of its replica.
+fn assert_alike(record: &[u8], reply: &[u8], of_twin: &[u8]) {
+    let is_local = |command: EngineCommand| {
+        ["OBJECT|IDLETIME", "OBJECT|FREQ", "MEMORY|USAGE"].contains(&command.spec().name)
+    };
+    assert!(
+        reply == of_twin || wire::commands(record).any(is_local),
+        "with an empty cache, {} gives {}",
+        record.escape_ascii(),
+        of_twin.escape_ascii()
+    );
 }
 
 impl Target for Bare {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use meridian_rt::disk::Disk;
-use meridian_storage::{LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER};
+use meridian_storage::{LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER, TREES_FOLDER};
 
 use crate::node::DATA;
 
@@ -92,7 +92,9 @@ impl Damage {
 /// The node's files that are not empty, those of each folder in the order of their names.
 fn files(disk: &dyn Disk) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut found = Vec::new();
-    for folder in ["", LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER].map(|name| Path::new(DATA).join(name)) {
+    for folder in
+        ["", LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER, TREES_FOLDER].map(|name| Path::new(DATA).join(name))
+    {
         // A folder is created when it is first needed.
         for path in disk.list(&folder).unwrap_or_default().into_iter().map(|name| folder.join(name)) {
             let file = disk.open(&path, false)?;

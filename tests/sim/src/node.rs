@@ -42,6 +42,11 @@ pub(crate) enum Order {
     ShutDown,
 }
 
+/// The cache of a node's keys. Neighbours differ: one never spills, one keeps no clean key, and one keeps a few.
+pub(crate) fn key_cache_bytes(node: NodeId) -> Option<u64> {
+    [Some(1 << 10), None, Some(0)][node.0 as usize % 3]
+}
+
 /// Why a node does not start.
 type Failed = Box<dyn std::error::Error>;
 

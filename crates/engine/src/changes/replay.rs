@@ -3,6 +3,7 @@
 //! The keys live in a scratch keyspace whose clock stands at 0, so nothing expires except through a record. Otherwise
 //! a key would be lost if a later record extends its expiry.
 
+use crate::keyspace::Visited;
 use std::collections::BTreeMap;
 
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter};
@@ -278,12 +279,12 @@ impl Replay {
     pub fn items(&self, time_ms: u64) -> impl Iterator<Item = RdbItem> {
         let keys = self.store.keyspaces().flat_map(move |(_, db_index, keyspace)| {
             // A repeated restore relies on this order. That of a table depends on its seed.
-            let records = keyspace.tables().flat_map(|(_, table)| {
-                let mut records: Vec<&StoredKey> = table.iter().map(|(_, record)| record).collect();
+            let records = keyspace.slots().flat_map(|keys| {
+                let mut records: Vec<Visited<'_>> = keys.iter().collect();
                 records.sort_unstable_by(|one, other| one.key().cmp(other.key()));
                 records
             });
-            let is_live = move |record: &&StoredKey| {
+            let is_live = move |record: &Visited<'_>| {
                 record.expiry().is_none_or(|at_ms| at_ms > time_ms) && record.has_parts(time_ms)
             };
             let keys = records.filter(is_live).map(move |record| RdbItem::Key {

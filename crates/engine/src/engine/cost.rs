@@ -116,7 +116,7 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Record<'_>) -> ExpectedC
         _ => call
             .args()
             .iter()
-            .filter_map(|arg| reader.peek(arg))
+            .filter_map(|arg| reader.resident(local, arg))
             .any(|record| StoredKey::heap_size(record).bytes(local) > LONG_BYTES),
     };
     if is_long { ExpectedCost::Long } else { ExpectedCost::Short }

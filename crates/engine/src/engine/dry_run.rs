@@ -1,5 +1,6 @@
 //! Finds the reply of a write that would change nothing, without a log entry.
 
+use crate::spill::unless_unreadable;
 use meridian_command::{
     EngineCommand,
     shebang::{ScriptFlags, script_head},
@@ -39,7 +40,8 @@ impl Engine {
                 let mode = ReadMode { allowance: Allowance::Quick, may_defer: false };
                 self.read_with_effects(database, Moment::DryRun(now_ms), mode, &record, &mut reply).ok()?
             }
-            None => self.pop_nothing(database, now_ms, &call, &mut reply)?,
+            None => self
+                .if_readable(unless_unreadable(|| self.pop_nothing(database, now_ms, &call, &mut reply)))??,
         };
         if reply.get(size_of::<u32>()) == Some(&b'-') {
             return None;

@@ -11,6 +11,7 @@ use crate::{
     rdb,
     real_time::{RealTime, ShardTime},
     snapshot::{CorruptSnapshot, LargeRecord, Walk},
+    spill::unless_unreadable,
 };
 
 /// Identifies an export in progress.
@@ -213,14 +214,17 @@ impl Engine {
     /// chunks, until the export [ends](Engine::end_copy).
     ///
     /// # Errors
-    /// Fails if this engine has no such export.
+    /// Fails if this engine has no such export, or cannot read its tree.
     pub fn copied(
         &mut self,
         copying: &ExportHandle,
         budget: usize,
     ) -> Result<Option<ExportChunk>, ExportLost> {
+        if self.is_unreadable() {
+            return Err(ExportLost);
+        }
         let walk = self.store.shared.walks.get(copying.number).ok_or(ExportLost)?;
-        let chunk = walk.chunk(&self.store.databases, budget);
+        let chunk = unless_unreadable(|| walk.chunk(&self.store.databases, budget)).ok_or(ExportLost)?;
         Ok(chunk.map(|chunk| ExportChunk {
             has_headroom: walk.has_headroom(),
             time: ShardTime { now_ms: copying.expired_ms, real_time: copying.real_time },

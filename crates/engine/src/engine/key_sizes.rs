@@ -1,11 +1,11 @@
 //! Finds large keys and slots for diagnostics. Sizes differ between replicas, so no command may depend on them.
 
 use bytes::Bytes;
-use meridian_topology::{DatabaseId, Slot, slot_of};
+use meridian_topology::{DatabaseId, slot_of};
 
 use super::Engine;
 use crate::{
-    keyspace::{MovingBytes, StoredKey},
+    keyspace::{KeyLocation, MovingBytes, StoredKey},
     local::Local,
 };
 
@@ -16,8 +16,7 @@ const KEY_BYTES_MAX: usize = 4 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SizeCursor {
     keyspace: (u32, u8),
-    slot: u16,
-    hash: u32,
+    place: KeyLocation,
 }
 
 /// The size of a key on this replica.
@@ -38,7 +37,7 @@ pub struct KeySize {
 }
 
 impl Engine {
-    /// Examines up to `count` keys from `from` on. Returns those of at least `bytes_min`, and the next position; `None`
+    /// Examines up to `count` resident keys from `from` on. Returns those of at least `bytes_min`, and the next position; `None`
     /// after the last key.
     pub fn large_keys(
         &self,
@@ -52,27 +51,24 @@ impl Engine {
             self.store.keyspaces_from(from.keyspace.0).filter(|(id, index, _)| (*id, *index) >= from.keyspace)
         {
             let from = if (id, db_index) == from.keyspace { from } else { SizeCursor::default() };
-            for (slot, table) in
-                Slot::new(from.slot).into_iter().flat_map(|first| keyspace.tables_from(first))
-            {
-                let slot = slot.number();
-                for (hash, record) in table.iter_from(if slot == from.slot { from.hash } else { 0 }) {
-                    if left == 0 {
-                        return (found, Some(SizeCursor { keyspace: (id, db_index), slot, hash }));
-                    }
-                    left -= 1;
-                    found.extend(self.size_of(id, db_index, record, bytes_min));
+            for (place, record) in keyspace.resident_from(Local::of(&self.store), from.place) {
+                if left == 0 {
+                    return (found, Some(SizeCursor { keyspace: (id, db_index), place }));
                 }
+                left -= 1;
+                found.extend(self.size_of(id, db_index, record, bytes_min));
             }
         }
         (found, None)
     }
 
-    /// The current size of a key that was found earlier; `None` if it is gone or smaller than `bytes_min`.
+    /// The current size of a key that was found earlier; `None` if it is gone, cold or smaller than `bytes_min`.
     pub fn resized(&self, known: &KeySize, bytes_min: usize) -> Option<KeySize> {
         let id = known.database.0;
         let place = self.store.shared.placing.of(&known.key);
-        let record = self.store.databases.get(&id)?.stored(known.db_index, place, &known.key)?;
+        let keyspace = self.store.databases.get(&id)?.keyspace(known.db_index)?;
+        let record =
+            keyspace.resident_at(Local::of(&self.store), place).find(|record| record.key() == known.key)?;
         self.size_of(id, known.db_index, record, bytes_min)
     }
 

@@ -17,6 +17,7 @@ use crate::{
     keyspace::{Database, LocatedKeys, Reader, prefetch_keys},
     random::Random,
     slot_move::Ownership,
+    spill::unless_unreadable,
     trace,
 };
 
@@ -86,6 +87,9 @@ pub enum ReadError {
     /// A transaction over several shards has locked a key. In the log, the read waits for it.
     #[error("a key is locked")]
     Locked,
+    /// A key in this replica's tree could not be read. Another replica must answer.
+    #[error("the keys on disk cannot be read")]
+    Unreadable,
     /// The read exceeds its [`Allowance`].
     #[error("the read needs a larger allowance")]
     Long,
@@ -118,7 +122,8 @@ impl Engine {
             return Err(ReadError::Locked);
         }
         let start = replies.len();
-        let answered = self.read_all(database, moment, mode, commands, replies);
+        let answered = unless_unreadable(|| self.read_all(database, moment, mode, commands, replies));
+        let answered = self.if_readable(answered).unwrap_or(Err(ReadError::Unreadable));
         if answered.is_err() {
             replies.truncate(start);
         }

@@ -1,5 +1,6 @@
 //! Answers leaders' queries about slot moves, and about the fences that move with slots.
 
+use crate::spill::unless_unreadable;
 use bytes::Bytes;
 use meridian_topology::{DatabaseId, Fence, Format, Slot, SlotOwner, SlotRange};
 
@@ -90,7 +91,10 @@ impl Engine {
         after: u64,
         budget: usize,
     ) -> Result<Option<(u64, Bytes)>, SlotCopyError> {
-        self.store.next_copy_chunk((database.0, version), self.time_ms, after, budget)
+        let chunk = unless_unreadable(|| {
+            self.store.next_copy_chunk((database.0, version), self.time_ms, after, budget)
+        });
+        self.if_readable(chunk).ok_or(SlotCopyError::Lost)?
     }
 
     /// The bytes that follow the chunk `after`, if that is the newest and only changes are left.

@@ -92,11 +92,11 @@ impl<'e> DocumentView<'e> {
     }
 
     /// Visits the keys from `from` on, until `visit` returns false. Returns the next position; `None` at the end.
-    pub fn scan(&self, from: ScanCursor, mut visit: impl FnMut(&'e [u8]) -> bool) -> Option<ScanCursor> {
+    pub fn scan(&self, from: ScanCursor, mut visit: impl FnMut(&[u8]) -> bool) -> Option<ScanCursor> {
         let mut last = None;
-        for (slot, table) in self.keyspace()?.tables_from(from.slot) {
-            for (hash, record) in table.iter_from(if slot == from.slot { from.hash } else { 0 }) {
-                let here = ScanCursor { slot, hash };
+        for keys in self.keyspace()?.slots_from(from.slot) {
+            for record in keys.iter_from(if keys.slot == from.slot { from.hash } else { 0 }) {
+                let here = ScanCursor { slot: keys.slot, hash: record.hash() };
                 // A cursor cannot point between two keys with one hash.
                 if last.is_some_and(|last| last != here) {
                     return Some(here);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::budget::tally;
+use crate::{budget::tally, keyspace::KeyName};
 
 /// Keys that can be both searched and walked.
 pub(crate) trait KeySet {
@@ -10,7 +10,7 @@ pub(crate) trait KeySet {
     fn count(&self) -> usize;
     fn contains(&self, key: &[u8]) -> bool;
     /// All keys, in any order and possibly with repeats.
-    fn keys(&self) -> impl Iterator<Item = &[u8]>;
+    fn keys(&self) -> impl Iterator<Item = KeyName<'_>>;
 }
 
 /// Units of work to look up a key.
@@ -97,8 +97,8 @@ impl<T> Names<T> {
             let keys = space.keys().map(|key| &**key).inspect(charge);
             return keys.filter(|key| others.contains(key)).map(Into::into).collect();
         }
-        let keys = others.keys().inspect(charge).filter(|key| space.contains_key(*key));
-        keys.collect::<BTreeSet<_>>().into_iter().map(Into::into).collect()
+        let keys = others.keys().inspect(|key| charge(&&**key)).filter_map(|key| space.get_key_value(&*key));
+        keys.map(|(key, _)| key).collect::<BTreeSet<_>>().into_iter().cloned().collect()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, u8, &[u8], &T)> {

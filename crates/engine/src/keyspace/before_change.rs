@@ -15,8 +15,8 @@ pub(super) enum Cause<'k> {
 }
 
 impl StoreContext {
-    /// Notes the change in the rolling hash, the versions of the keys and a logged move, and lets queries and snapshots copy
-    /// the old values if they still need them.
+    /// Makes the location resident and dirty, notes the change in the rolling hash, the versions of the keys and a logged move,
+    /// and lets queries and snapshots copy the old values if they still need them.
     #[inline]
     pub(super) fn before_change(
         &mut self,
@@ -25,6 +25,11 @@ impl StoreContext {
         place: KeyLocation,
         cause: Cause<'_>,
     ) {
+        if self.spill.is_some()
+            && let Some(keyspace) = database.keyspace_mut(db_index)
+        {
+            keyspace.mark_dirty(place);
+        }
         // A trial undoes an expiry, but a snapshot must not miss the key meanwhile.
         let is_tried = matches!(cause, Cause::Expiry { .. }) && self.trial.is_some();
         if !is_tried {
@@ -37,8 +42,7 @@ impl StoreContext {
             self.keep_for_queries(database, db_index, place, cause);
         }
         if !self.walks.is_empty() {
-            let table = database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
-            self.walks.before_write(database.id, db_index, place, table);
+            self.walks.before_write(database.id, db_index, place, database.keyspace(db_index));
         }
     }
 
@@ -47,10 +51,7 @@ impl StoreContext {
         let keep = |key: &[u8]| {
             self.catalogs.before_write(database.id, db_index, key, || database.stored(db_index, place, key));
         };
-        let stored = || {
-            let table = database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
-            table.into_iter().flat_map(|table| table.iter_equal(place.hash))
-        };
+        let stored = || database.stored_at(db_index, place);
         match cause {
             Cause::Command(key) => keep(key),
             Cause::Expiry { kind, at_ms } => {

@@ -3,7 +3,8 @@
 //!
 //! The indexes are exact: they have an entry for every key with an expiry, and no stale entries. A bounded reclaim
 //! step therefore removes the same keys on a replica that replayed the whole log and on one that was restored from a
-//! snapshot. (Keys with the same slot, hash and expiry share an entry.)
+//! snapshot. (Keys with the same slot, hash and expiry share an entry.) Of spilled keys, only the entries before the
+//! [horizon](super::horizon) are sure to be in memory.
 //!
 //! Parts are indexed later than they expire, so that several parts of one value are reclaimed together. Visiting a
 //! hash once per field would take most of the CPU when fields expire constantly. The delay differs from key to key, or
@@ -29,17 +30,17 @@ pub(crate) const PARTS: usize = 1;
 /// A record's expiry times: that of the whole key, and that of its first expiring part.
 pub(crate) type Dues = [Option<u64>; 2];
 
-pub(super) fn dues(record: &StoredKey) -> Dues {
+pub(crate) fn dues(record: &StoredKey) -> Dues {
     [record.expiry(), record.part_due()]
 }
 
 /// An entry in the index of one numbered database. Fields go from most to least significant, so that the derived order
 /// sorts by time first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ExpiryEntry {
-    at_ms: u64,
-    slot: Slot,
-    hash: u32,
+    pub(crate) at_ms: u64,
+    pub(crate) slot: Slot,
+    pub(crate) hash: u32,
 }
 
 /// A location at which at least one key expires at `at_ms`.
@@ -54,10 +55,23 @@ pub(crate) struct Due {
 /// Parts are reclaimed between this many and twice this many milliseconds after they expire.
 const PARTS_WAIT_MS: u64 = 128;
 
+/// That wait for each index.
+const WAITS_MS: [u64; 2] = [0, PARTS_WAIT_MS];
+
 /// A database, and one of its numbered databases.
-type Space = (u32, u8);
+pub(super) type Space = (u32, u8);
 
 impl ExpiryEntry {
+    /// The entry in the index `kind` of a key at `place` that has these times.
+    pub(crate) fn in_index(kind: usize, place: KeyLocation, dues: Dues) -> Option<ExpiryEntry> {
+        let due = Due { at_ms: dues[kind]?, database: 0, db_index: 0, place };
+        Some(ExpiryEntry::of(due, WAITS_MS[kind]))
+    }
+
+    pub(crate) fn place(self) -> KeyLocation {
+        KeyLocation { slot: self.slot, hash: self.hash }
+    }
+
     fn of(due: Due, wait_ms: u64) -> ExpiryEntry {
         let KeyLocation { slot, hash } = due.place;
         ExpiryEntry { at_ms: due.at_ms + wait_of(hash, wait_ms), slot, hash }
@@ -75,7 +89,7 @@ fn wait_of(hash: u32, wait_ms: u64) -> u64 {
 }
 
 /// Bytes per entry, at the average fill of the B-tree's nodes.
-const ENTRY_BYTES: usize = 32;
+pub(super) const ENTRY_BYTES: usize = 32;
 /// Units of work to insert or remove an entry.
 const ENTRY_WORK: usize = 15;
 
@@ -100,7 +114,7 @@ fn first_ms(entries: &BTreeSet<ExpiryEntry>) -> Option<u64> {
 impl ExpiryIndex {
     /// Creates the two empty indexes: [`KEYS`] and [`PARTS`].
     pub(crate) fn of_each_kind() -> [ExpiryIndex; 2] {
-        [0, PARTS_WAIT_MS].map(|wait_ms| ExpiryIndex { wait_ms, ..ExpiryIndex::default() })
+        WAITS_MS.map(|wait_ms| ExpiryIndex { wait_ms, ..ExpiryIndex::default() })
     }
 
     /// The time of the first entry in each of a database's numbered databases.
@@ -126,7 +140,11 @@ impl ExpiryIndex {
     }
 
     /// Changes the entries of a numbered database.
-    fn change<R>(&mut self, space: Space, change: impl FnOnce(&mut BTreeSet<ExpiryEntry>) -> R) -> R {
+    pub(super) fn change<R>(
+        &mut self,
+        space: Space,
+        change: impl FnOnce(&mut BTreeSet<ExpiryEntry>) -> R,
+    ) -> R {
         let entries = self.spaces.entry(space).or_default();
         let old_ms = first_ms(entries);
         let outcome = change(entries);
@@ -223,9 +241,9 @@ impl ExpiryIndex {
         })
     }
 
-    /// Bytes that the entries of one numbered database take.
-    pub(crate) fn bytes_of(&self, database: u32, db_index: u8) -> usize {
-        self.spaces.get(&(database, db_index)).map_or(0, |entries| entries.len() * ENTRY_BYTES)
+    /// The entry of a numbered database with this rank among those in memory.
+    pub(super) fn nth(&self, space: Space, rank: usize) -> Option<ExpiryEntry> {
+        self.spaces.get(&space)?.iter().nth(rank).copied()
     }
 
     /// All entries of a numbered database, beginning at the time that lies at the fraction `share` / 2^32 between its

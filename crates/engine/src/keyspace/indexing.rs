@@ -38,7 +38,7 @@ impl StoreContext {
     /// Removes all keys of a numbered database from the indexes.
     pub(super) fn forget_expiries(&mut self, database: u32, db_index: u8) {
         let cleared = self.expiries.each_mut().map(|index| index.clear(database, db_index));
-        for cleared in cleared.into_iter().filter(|cleared| !cleared.is_empty()) {
+        for cleared in cleared {
             self.lazy_free.add_expiries(cleared);
         }
     }

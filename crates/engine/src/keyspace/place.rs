@@ -7,7 +7,7 @@ use meridian_topology::{Slot, slot_of};
 use siphasher::sip::SipHasher13;
 
 /// Slot and hash of one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyLocation {
     pub(crate) slot: Slot,
     pub(crate) hash: u32,
@@ -28,6 +28,11 @@ impl Placing {
 
     pub(crate) fn new(seed: u128) -> Placing {
         Placing { hasher: SipHasher13::new_with_keys(seed as u64, (seed >> 64) as u64) }
+    }
+
+    /// The secret with which it hashes.
+    pub(crate) fn secret(&self) -> (u64, u64) {
+        self.hasher.keys()
     }
 
     /// A hash of a key in a numbered database, with so many bits that collisions are of no practical concern.

@@ -20,8 +20,8 @@ use meridian_script::ScriptLog;
 use meridian_topology::{DatabaseId, Feature, Format, Slot, SlotRange, have_slot};
 
 use super::{
-    Access, Database, KeyLocation, Keyspace, OwnSettings, Placing, Position, ScratchStore, StoreContext,
-    StoredKey, Table, prefetch_keys,
+    Access, Database, KeyLocation, KeyName, Keyspace, OwnSettings, Placing, ScratchStore, SlotKeys,
+    StoreContext, StoredKey, Visited, prefetch_keys,
 };
 use crate::{
     budget::{Meter, tally},
@@ -267,11 +267,16 @@ impl<'a> Reader<'a> {
             .unwrap_or_default()
     }
 
-    /// The non-empty tables from slot `first` on, in slot order, without invisible slots.
-    pub(crate) fn tables_from(&self, first: Slot) -> impl Iterator<Item = (Slot, &'a Table)> + use<'a> {
+    /// The slots that hold keys from `first` on, without invisible ones.
+    pub(crate) fn slots_from(&self, first: Slot) -> impl Iterator<Item = SlotKeys<'a>> + use<'a> {
         let invisible = self.invisible_slots();
-        let tables = self.keyspace().into_iter().flat_map(move |keyspace| keyspace.tables_from(first));
-        tables.filter(move |(slot, _)| !have_slot(&invisible, *slot))
+        let slots = self.keyspace().into_iter().flat_map(move |keyspace| keyspace.slots_from(first));
+        slots.filter(move |keys| !have_slot(&invisible, keys.slot))
+    }
+
+    /// The keys of all visible slots, even expired ones.
+    pub(crate) fn all_keys(&self) -> impl Iterator<Item = Visited<'a>> + use<'a> {
+        self.slots_from(Slot::default()).flat_map(SlotKeys::iter)
     }
 
     /// Whether a record was unexpired at the last entry. If it, or a part of it, has expired since, this flags the
@@ -310,8 +315,12 @@ impl<'a> Reader<'a> {
 
     /// Looks up a key without recording an access, a hit or a miss.
     pub(crate) fn peek(&self, key: &[u8]) -> Option<&'a StoredKey> {
-        let (table, position) = self.position(key)?;
-        Some(table.at(position)).filter(|record| self.is_visible(record))
+        self.lookup(key).filter(|record| self.is_visible(record))
+    }
+
+    /// A key, even an expired one, if this replica has it in memory.
+    pub(crate) fn resident(&self, local: Local, key: &[u8]) -> Option<&'a StoredKey> {
+        self.keyspace()?.resident_at(local, self.shared.placing.of(key)).find(|record| record.key() == key)
     }
 
     /// A key of a numbered database, even an expired one.
@@ -374,8 +383,7 @@ impl<'a> Reader<'a> {
 
     /// Looks up a key, and records the access and the hit or miss.
     pub(crate) fn find(&self, key: &[u8]) -> Option<&'a StoredKey> {
-        let found = self.position(key).map(|(table, position)| table.at(position));
-        let Some(record) = found.filter(|record| self.is_visible(record)) else {
+        let Some(record) = self.peek(key) else {
             self.count_lookup(false);
             self.missed(key);
             return None;
@@ -519,41 +527,37 @@ impl<'a> Reader<'a> {
     }
 
     /// A random key. The choice depends only on the keys and the random numbers.
-    pub(crate) fn random_key(&self) -> Option<&'a [u8]> {
+    pub(crate) fn random_key(&self) -> Option<KeyName<'a>> {
         let keyspace = self.keyspace()?;
         let invisible = self.invisible_slots();
         for _ in 0..RANDOM_TRIES {
             tally::charge(RANDOM_TRY);
             let rank = self.random.below(keyspace.keys() as u64) as usize;
             let (slot, rank) = keyspace.slot_of_rank(rank)?;
-            let record = self.draw(keyspace.table(slot)?, rank)?;
-            if !have_slot(&invisible, slot) && self.is_visible(record) {
-                return Some(record.key());
+            let record = self.draw(keyspace.slot(slot), rank)?;
+            if !have_slot(&invisible, slot) && self.is_visible(&record) {
+                return Some(record.into_name());
             }
         }
-        let records = self.tables_from(Slot::default()).flat_map(|(_, table)| table.iter());
-        let mut records = records.map(|(_, record)| record);
-        records.find(|record| self.is_visible(record)).map(StoredKey::key)
+        self.all_keys().find(|record| self.is_visible(record)).map(Visited::into_name)
     }
 
-    fn draw(&self, table: &'a Table, rank: usize) -> Option<&'a StoredKey> {
-        if table.len() <= RANK_WALK_MAX {
-            return table.iter().nth(rank).map(|(_, record)| record);
+    fn draw(&self, keys: SlotKeys<'a>, rank: usize) -> Option<Visited<'a>> {
+        if keys.len() <= RANK_WALK_MAX {
+            return keys.iter().nth(rank);
         }
         let hash = self.random.next() as u32;
-        table.iter_from(hash).next().or_else(|| table.iter().next()).map(|(_, record)| record)
+        keys.iter_from(hash).next().or_else(|| keys.iter().next())
     }
 
-    fn position(&self, key: &[u8]) -> Option<(&'a Table, Position)> {
-        let KeyLocation { slot, hash } = match self.expected {
+    fn lookup(&self, key: &[u8]) -> Option<&'a StoredKey> {
+        let place = match self.expected {
             Some((expected, location)) if std::ptr::eq(expected, key) => location,
             _ => {
                 tally::charge(Placing::price(key));
                 self.shared.placing.of(key)
             }
         };
-        let table = self.keyspace()?.table(slot)?;
-        let position = table.locate(hash, key).ok()?;
-        Some((table, position))
+        self.keyspace()?.get(place, key)
     }
 }

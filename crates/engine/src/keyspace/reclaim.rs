@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Number of index entries whose keys are prefetched together before they are reclaimed.
-const TOGETHER: usize = 64;
+pub(super) const TOGETHER: usize = 64;
 
 impl Store {
     /// Whether a lock or an import keeps an entry of an expiry index from being reclaimed.
@@ -46,7 +46,7 @@ impl Store {
                 }
                 let keyspace = |due: &Due| self.databases.get(&due.database)?.keyspace(due.db_index);
                 look_at(due.iter().filter_map(|due| Some((keyspace(due)?, due.place))));
-                for due in due {
+                for &due in &due {
                     let done = match self.databases.get_mut(&due.database) {
                         Some(database) => {
                             self.shared.changes.enter(database, now_ms);
@@ -58,6 +58,11 @@ impl Store {
                         }
                     };
                     left = left.saturating_sub(done.max(1));
+                }
+                if self.is_spilled() {
+                    for of_database in due.chunk_by(|one, next| one.database == next.database) {
+                        self.refill_expiries(of_database[0].database);
+                    }
                 }
             }
         }

@@ -22,7 +22,6 @@ pub struct Size {
 impl Size {
     fn of(database: &Database, shared: &StoreContext, local: Local) -> Size {
         let mut size = Size::default();
-        let expiries = &shared.expiries;
         let scripts = shared.scripts.of(database.id);
         size.bytes = scripts.map_or(0, |scripts| scripts.generated_bytes(local));
         // The default database has no limit of its own, and the node's `maxmemory` does not count these parts of it.
@@ -34,9 +33,8 @@ impl Size {
             shared.catalogs.settle(database.id, database.keyspace(0).map_or(0, Keyspace::keys), local);
         for db_index in 0..DB_COUNT {
             let Some(keyspace) = database.keyspace(db_index) else { continue };
-            let indexes = expiries.iter().map(|index| index.bytes_of(database.id, db_index));
             size.bytes +=
-                (keyspace.record_bytes() + keyspace.table_bytes()).bytes(local) + indexes.sum::<usize>();
+                (keyspace.record_bytes() + keyspace.table_bytes()).bytes(local) + keyspace.expiry_bytes();
             size.keys += keyspace.keys();
             size.expiring += keyspace.expiring();
         }
@@ -122,6 +120,9 @@ impl Store {
     pub(crate) fn settle(&mut self) {
         if std::mem::take(&mut self.shared.revises_all) {
             return self.settle_all();
+        }
+        if self.is_spilled() {
+            self.settle_spilled();
         }
         for id in std::mem::take(&mut self.shared.written) {
             let local = Local::of(self);

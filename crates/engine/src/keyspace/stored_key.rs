@@ -340,7 +340,7 @@ impl StoredKey {
 
     /// The key's 24 bits of LRU or LFU data; 0 if no access was recorded. They are replica-local, not replicated
     /// state.
-    pub(super) fn used(&self) -> u32 {
+    pub(crate) fn used(&self) -> u32 {
         self.meta.load(Ordering::Relaxed) >> USED_SHIFT
     }
 

@@ -239,6 +239,14 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
 
     /// The keys whose hash is at least `hash`, in order. Each is charged as it is visited.
     pub(crate) fn iter_from(&self, hash: u32) -> impl Iterator<Item = (u32, &StoredKey)> {
+        self.records_from(hash).map(|record| {
+            charge_visit(record);
+            (record.hash(), record)
+        })
+    }
+
+    /// Like [`Table::iter_from`], without a charge.
+    pub(super) fn records_from(&self, hash: u32) -> impl Iterator<Item = &StoredKey> {
         let (single, one, parts) = match self {
             Table::Single(record) => (Some(record), None, None),
             Table::One(segment) => (None, Some(segment), None),
@@ -250,10 +258,7 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
         let single = single.into_iter().filter(move |record| record.hash() >= hash);
         let one = one.into_iter().flat_map(move |segment| segment.iter_from(hash));
         let others = parts.into_iter().flatten().flat_map(|part| part.iter());
-        single.chain(one).chain(others).map(|record| {
-            tally::charge(3 + tally::copying(record.key().len()));
-            (record.hash(), record)
-        })
+        single.chain(one).chain(others)
     }
 
     /// The keys with exactly this hash. There is rarely more than one.
@@ -267,6 +272,12 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
         let one = one.into_iter().flat_map(move |segment| segment.iter_equal(hash));
         single.chain(one).chain(part.into_iter().flat_map(move |part| part.iter_equal(hash)))
     }
+}
+
+/// Charges the visit of a key in a walk.
+#[inline]
+pub(super) fn charge_visit(record: &StoredKey) {
+    tally::charge(3 + tally::copying(record.key().len()));
 }
 
 #[cfg(test)]

@@ -65,6 +65,7 @@ impl UndoLog {
         }
         replaced.insert(key.into());
         let record = database.keyspace_mut(db_index).and_then(|keyspace| {
+            keyspace.mark_dirty(place);
             let table = keyspace.table(place.slot)?;
             let position = table.locate(place.hash, key).ok()?;
             let stand_in = stand_in(table.at(position));
@@ -86,10 +87,9 @@ impl UndoLog {
         if self.replaced[usize::from(db_index)].contains(key) {
             return false;
         }
-        let keyspace = database.keyspace_mut(db_index);
-        let Some(record) = keyspace.and_then(|keyspace| keyspace.record_mut(place, key)) else {
-            return false;
-        };
+        let Some(keyspace) = database.keyspace_mut(db_index) else { return false };
+        keyspace.mark_dirty(place);
+        let Some(record) = keyspace.record_mut(place, key) else { return false };
         let (string, overwritten) = match (written, record.long_string()) {
             (None, _) => (None, Vec::new()),
             (Some(_), None) => return false,
@@ -128,10 +128,7 @@ impl UndoLog {
             match original {
                 Original::Key { db_index, place, key, record } => {
                     let keyspace = database.keyspace_or_new(db_index);
-                    let table = keyspace.table(place.slot);
-                    let found =
-                        table.map_or(Err(Position::default()), |table| table.locate(place.hash, &key));
-                    let tried = match (found, record) {
+                    let tried = match (keyspace.position(place, &key), record) {
                         (Ok(position), Some(record)) => keyspace.exchange(place, position, record),
                         (Ok(position), None) => keyspace.take(place.slot, position),
                         (Err(position), Some(record)) => {

@@ -675,14 +675,27 @@ impl<'a> Writer<'a> {
         self.place(key).ok()
     }
 
-    /// The position of a key, or the position at which to insert it. An expired key is reclaimed first.
+    /// The position of a key, or the position at which to insert it. A cold key is loaded first, and an expired one reclaimed.
     fn place(&mut self, key: Key<'_>) -> Result<Position, Position> {
         loop {
-            let keyspace = self.database.keyspace(self.db_index);
-            let table = keyspace.and_then(|keyspace| keyspace.table(key.place.slot));
-            let Some(table) = table else { return Err(Position::default()) };
-            let position = table.locate(key.place.hash, key.bytes)?;
-            let due = dues(table.at(position)).map(|at_ms| at_ms.filter(|at_ms| *at_ms <= self.expired_ms()));
+            let Some(keyspace) = self.database.keyspace(self.db_index) else {
+                return Err(Position::default());
+            };
+            let table = keyspace.table(key.place.slot);
+            let found = table.map_or(Err(Position::default()), |table| {
+                table.locate(key.place.hash, key.bytes).map(|position| (position, table.at(position)))
+            });
+            let (position, record) = match found {
+                Ok(found) => found,
+                Err(position) => {
+                    let is_spilled = keyspace.cold.is_some();
+                    if is_spilled && self.database.keyspace_or_new(self.db_index).load(key.place) {
+                        continue;
+                    }
+                    return Err(position);
+                }
+            };
+            let due = dues(record).map(|at_ms| at_ms.filter(|at_ms| *at_ms <= self.expired_ms()));
             let (kind, due) = match due {
                 [Some(at_ms), _] => (KEYS, self.due(key.place, at_ms)),
                 [None, Some(at_ms)] => (PARTS, self.due(key.place, at_ms)),
@@ -697,7 +710,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The position of a key, even an expired one, or the position at which to insert it.
+    /// The position of a key that is about to change, even an expired one, or the position at which to insert it.
     fn place_of(&self, key: Key<'_>) -> Result<Position, Position> {
         match self.database.keyspace(self.db_index).and_then(|keyspace| keyspace.table(key.place.slot)) {
             Some(table) => table.locate(key.place.hash, key.bytes),

@@ -102,10 +102,8 @@ fn at(
     slot: u16,
     hash: u32,
 ) -> impl Iterator<Item = (KeyLocation, &StoredKey)> {
-    let slot = Slot::new(slot);
-    let table = slot.and_then(|slot| database.keyspace(db_index)?.table(slot));
-    let place = KeyLocation { slot: slot.unwrap_or_default(), hash };
-    table.into_iter().flat_map(move |table| table.iter_equal(hash)).map(move |record| (place, record))
+    let place = KeyLocation { slot: Slot::new(slot).unwrap_or_default(), hash };
+    database.stored_at(db_index, place).map(move |record| (place, record))
 }
 
 /// Appends the current contents of a changed location or idempotency record.
@@ -137,11 +135,11 @@ fn put_from(
     hash: u32,
     budget: usize,
 ) -> Option<(u16, u32)> {
-    for (place, table) in places_from(keyspace, runs, (from, hash)) {
+    for place in places_from(keyspace, runs, (from, hash)) {
         if out.len() >= budget {
             return Some((place.slot.number(), place.hash));
         }
-        items::put_place(out, db_index, place, table.iter_equal(place.hash));
+        items::put_place(out, db_index, place, keyspace.at(place));
     }
     None
 }

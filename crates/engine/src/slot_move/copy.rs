@@ -17,7 +17,7 @@ use super::{HostingState, items, source::places_from};
 use crate::{
     changes::{ChangeBatch, DataChange, KeyChange},
     idempotency::{IdempotencyKey, IdempotencyRecord},
-    keyspace::{DB_COUNT, Database, KeyLocation, Store, StoreContext, Table},
+    keyspace::{DB_COUNT, Database, KeyLocation, Store, StoreContext},
     local::Local,
     rdb::LargeKeyPieces,
     real_time::ShardTime,
@@ -240,21 +240,19 @@ impl SlotCopy {
         let pending = self.large.len();
         self.drop_large(shared, |large| (large.db_index, large.place) == (db_index, place));
         self.replacements += u32::from(self.large.len() < pending);
-        let table = table_at(database, db_index, place);
-        let mut records = table.into_iter().flat_map(|table| table.iter_equal(place.hash));
+        let mut records = database.stored_at(db_index, place);
         if self.replacements >= REPLACEMENTS_MAX && records.any(|record| LargeKeyPieces::of(record).is_some())
         {
             self.deferred.insert(name_of(db_index, place), place);
         } else {
-            put_place(self.ready.end(), &mut self.large, db_index, place, table);
+            put_place(self.ready.end(), &mut self.large, database, db_index, place);
         }
     }
 
     /// The memory of the keys that wait for the cutover.
     fn deferred_bytes(&self, database: &Database, local: Local) -> usize {
-        let records = self.deferred.iter().flat_map(|((db_index, ..), place)| {
-            table_at(database, *db_index, *place).into_iter().flat_map(|table| table.iter_equal(place.hash))
-        });
+        let records =
+            self.deferred.iter().flat_map(|((db_index, ..), place)| database.stored_at(*db_index, *place));
         records.map(|record| record.heap_size().bytes(local)).sum()
     }
 
@@ -288,17 +286,17 @@ impl SlotCopy {
                 .keyspace(db_index)
                 .into_iter()
                 .flat_map(|keyspace| places_from(keyspace, &self.runs, cursor));
-            for (place, table) in places {
+            for place in places {
                 if out.len() >= budget || !self.large.is_empty() {
                     self.cursors.insert(db_index, (place.slot.number(), place.hash));
                     break;
                 }
-                put_place(out, &mut self.large, db_index, place, Some(table));
+                put_place(out, &mut self.large, database, db_index, place);
             }
         } else if self.is_closed
             && let Some(((db_index, ..), place)) = self.deferred.pop_first()
         {
-            put_place(out, &mut self.large, db_index, place, table_at(database, db_index, place));
+            put_place(out, &mut self.large, database, db_index, place);
         } else if let Some(after) = self.answers.take() {
             for (name, answer) in shared.answers.behind(database.id(), &after) {
                 items::put_answer(out, name, answer);
@@ -374,19 +372,15 @@ fn name_of(db_index: u8, place: KeyLocation) -> (u8, u16, u32) {
     (db_index, place.slot.number(), place.hash)
 }
 
-fn table_at(database: &Database, db_index: u8, place: KeyLocation) -> Option<&Table> {
-    database.keyspace(db_index)?.table(place.slot)
-}
-
 /// Appends the keys at a location, and leaves the large ones to `large`.
 fn put_place(
     out: &mut Vec<u8>,
     large: &mut VecDeque<LargeKey>,
+    database: &Database,
     db_index: u8,
     place: KeyLocation,
-    table: Option<&Table>,
 ) {
-    let small = table.into_iter().flat_map(|table| table.iter_equal(place.hash)).filter(|record| {
+    let small = database.stored_at(db_index, place).filter(|record| {
         let Some(pieces) = LargeKeyPieces::of(record) else { return true };
         large.push_back(LargeKey {
             db_index,

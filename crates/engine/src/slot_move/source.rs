@@ -4,7 +4,7 @@ use meridian_topology::{Fence, Slot, SlotRange, have_slot};
 
 use crate::{
     fence::{self, RestoreProgress, encode_fence},
-    keyspace::{KeyLocation, Keyspace, Table},
+    keyspace::{KeyLocation, Keyspace},
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
@@ -77,18 +77,19 @@ impl<'a> SlotMoveTail<'a> {
     }
 }
 
-/// The locations with keys in these slots, from a slot and hash on, each with its table.
-pub(crate) fn places_from<'k>(
-    keyspace: &'k Keyspace,
+/// The locations with keys in these slots, from a slot and hash on.
+pub(crate) fn places_from(
+    keyspace: &Keyspace,
     runs: &[SlotRange],
     (from, hash): (u16, u32),
-) -> impl Iterator<Item = (KeyLocation, &'k Table)> {
-    let tables = Slot::new(from).into_iter().flat_map(|first| keyspace.tables_from(first));
-    tables.filter(|(slot, _)| have_slot(runs, *slot)).flat_map(move |(slot, table)| {
+) -> impl Iterator<Item = KeyLocation> {
+    let slots = Slot::new(from).into_iter().flat_map(|first| keyspace.slots_from(first));
+    slots.filter(|keys| have_slot(runs, keys.slot)).flat_map(move |keys| {
+        let slot = keys.slot;
         let mut last = None;
-        let hashes = table.iter_from(if slot.number() == from { hash } else { 0 }).map(|(hash, _)| hash);
+        let hashes = keys.iter_from(if slot.number() == from { hash } else { 0 }).map(|record| record.hash());
         hashes
             .filter(move |hash| last.replace(*hash) != Some(*hash))
-            .map(move |hash| (KeyLocation { slot, hash }, table))
+            .map(move |hash| KeyLocation { slot, hash })
     })
 }

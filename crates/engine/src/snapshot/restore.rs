@@ -1,6 +1,8 @@
 //! Restores an engine from a snapshot. The input is untrusted: every length is checked against the available bytes.
 
-use meridian_topology::Slot;
+use std::{io, sync::Arc};
+
+use meridian_topology::{Rows, Slot};
 
 use super::{
     ARCHIVE, CATALOGS, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH,
@@ -15,9 +17,11 @@ use crate::{
     chain::Chain,
     key_watch::{Claims, KeyWatch},
     keyspace::{DB_COUNT, Database, Store},
+    local::Local,
     real_time::RealTime,
     scripts::Scripts,
     session::Sessions,
+    spill::{self, Commit, SpaceHead, View},
     verdict::Verdict,
 };
 
@@ -36,6 +40,9 @@ pub enum CorruptSnapshot {
     /// A key appears twice, or in the wrong slot.
     #[error("snapshot holds a key out of place")]
     Misplaced,
+    /// A row of the tree could not be read. Its view has been told why.
+    #[error("the keys on disk cannot be read")]
+    Unreadable,
     /// The end item is missing.
     #[error("snapshot is incomplete")]
     Incomplete,
@@ -62,6 +69,8 @@ pub struct Restorer {
     state: RestoreState,
     /// The pieces of an item that is not complete yet.
     pieces: Vec<u8>,
+    /// See [`Restorer::new_bytes`].
+    new_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,14 +122,43 @@ impl Restorer {
             keys: 0,
             state: RestoreState::Start,
             pieces: Vec::new(),
+            new_bytes: 0,
         }
+    }
+
+    /// Supplies a tree: before the first chunk of a [checkpoint](crate::is_checkpoint) the one that has its rows, and otherwise
+    /// an empty one at any time.
+    pub fn spill_to(&mut self, rows: Arc<dyn Rows>) {
+        self.store.spill_to(View::new(rows));
+    }
+
+    /// Bytes of the keys that were restored into memory since the last [`Restorer::write_rows`].
+    pub fn new_bytes(&self) -> usize {
+        self.new_bytes
+    }
+
+    /// Moves the keys so far from memory into the tree, like [`Engine::write_rows`].
+    ///
+    /// # Errors
+    /// If the tree fails. The restorer must then be discarded.
+    pub fn write_rows(&mut self, first_space: u64, commit: &mut Commit<'_>) -> io::Result<()> {
+        spill::write_rows(&mut self.store, first_space, commit)?;
+        let trimmed = spill::unless_unreadable(|| self.store.trim_cache(0, usize::MAX, self.time_ms));
+        drop(self.store.shared.lazy_free.take());
+        self.new_bytes = 0;
+        trimmed.ok_or_else(|| io::Error::other(CorruptSnapshot::Unreadable))
     }
 
     /// Restores the next chunk. After an error, the restorer must be discarded.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), CorruptSnapshot> {
+        spill::unless_unreadable(|| self.items(chunk)).ok_or(CorruptSnapshot::Unreadable)?
+    }
+
+    fn items(&mut self, chunk: &[u8]) -> Result<(), CorruptSnapshot> {
         let mut input = Input::new(chunk);
         while !input.is_empty() {
             match (self.state, input.byte()?) {
+                (RestoreState::Start, super::SPACES) => self.spaces(&mut input)?,
                 (RestoreState::Start, HEAD) => self.head(&mut input)?,
                 (RestoreState::Records, RECORDS) => self.records(&mut input)?,
                 (RestoreState::Records, KEY_WATCH) => {
@@ -188,7 +226,13 @@ impl Restorer {
         if self.state != RestoreState::Ended {
             return Err(CorruptSnapshot::Incomplete);
         }
-        Ok(Engine::restored(self.seed, self.store, self.sessions, self.time_ms, self.index))
+        let restored = || Engine::restored(self.seed, self.store, self.sessions, self.time_ms, self.index);
+        spill::unless_unreadable(restored).ok_or(CorruptSnapshot::Unreadable)
+    }
+
+    fn spaces(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
+        let is_restored = SpaceHead::decode_all(input)?.iter().all(|head| self.store.restore_space(head));
+        if is_restored { Ok(()) } else { Err(CorruptSnapshot::Malformed) }
     }
 
     fn piece(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
@@ -240,6 +284,7 @@ impl Restorer {
         let RunHead { database, db_index, slot, count } = RunHead::read(input)?;
         for _ in 0..count {
             let record = codec::decode_record(input)?;
+            self.new_bytes += size_of_val(&record) + record.heap_size().bytes(Local::of(&self.store));
             if !self.store.restore(database, db_index, slot, self.time_ms, record) {
                 return Err(CorruptSnapshot::Misplaced);
             }

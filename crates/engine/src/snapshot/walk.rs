@@ -5,6 +5,9 @@
 //! waits for the copy of one key, and memory grows with the number of keys written during the snapshot. A flushed
 //! numbered database is not copied: the walk takes ownership and writes it from there. A large value is frozen instead
 //! of copied, and written in pieces. The result is exactly the state at the start of the walk.
+//!
+//! The walk of a checkpoint visits only the sealed locations of spilled numbered databases, and hands their keys to the tree
+//! instead of the file. Every other walk reads cold keys through the cursor.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -22,8 +25,10 @@ use super::{
 };
 use crate::{
     idempotency::RecordsSnapshot,
-    keyspace::{DB_COUNT, Database, KeyLocation, Keyspace, Store, StoreContext, Table},
+    keyspace::{DB_COUNT, Database, KeyLocation, Keyspace, Store, StoreContext},
+    local::Local,
     session::Sessions,
+    spill::ChangedKeys,
     value::{Cursor, Frozen},
 };
 
@@ -63,6 +68,10 @@ pub(crate) struct Walk {
     cursor: Option<Cursor>,
     /// Large values that have been written. Freeing them may be slow.
     written: Vec<Frozen>,
+    /// In a checkpoint, the keys for the tree since the last chunk.
+    changed: Option<ChangedKeys>,
+    /// Whether the keys that are not spilled are left out.
+    is_of_tree: bool,
     /// See [`Walk::is_over_limit`].
     pub(crate) retained_bytes_max: usize,
 }
@@ -102,6 +111,10 @@ pub(super) struct Spot {
 impl Spot {
     fn beginning(database: u32, db_index: u8) -> Spot {
         Spot { database, db_index, slot: 0, hash: 0 }
+    }
+
+    fn place(self) -> Option<KeyLocation> {
+        Some(KeyLocation { slot: Slot::new(self.slot)?, hash: self.hash })
     }
 
     fn keyspace(self) -> (u32, u8) {
@@ -199,6 +212,31 @@ impl Walk {
         Walk { large: Some(VecDeque::new()), ..self }
     }
 
+    /// Makes a snapshot a checkpoint. Its end item is a chunk of its own.
+    pub(crate) fn into_checkpoint(self, local: Local) -> Walk {
+        Walk { changed: Some(ChangedKeys::new(local)), ..self }
+    }
+
+    /// Starts a checkpoint without a file.
+    pub(crate) fn of_tree(local: Local) -> Walk {
+        Walk { is_of_tree: true, ..Walk::from(Spot::beginning(0, 0)) }.into_checkpoint(local)
+    }
+
+    /// Whether the checkpoint has a file.
+    pub(crate) fn has_file(&self) -> bool {
+        !self.is_of_tree
+    }
+
+    /// Whether the last chunk has been returned.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ended
+    }
+
+    /// Takes a checkpoint's keys for the tree. They include all keys of their locations.
+    pub(crate) fn take_changed(&mut self) -> Option<ChangedKeys> {
+        self.changed.as_mut().map(ChangedKeys::take)
+    }
+
     /// Takes the large records of an export, which its chunks omit.
     pub(crate) fn take_large(&mut self) -> VecDeque<LargeRecord> {
         self.large.as_mut().map(std::mem::take).unwrap_or_default()
@@ -238,20 +276,27 @@ impl Walk {
             large: None,
             cursor: None,
             written: Vec::new(),
+            changed: None,
+            is_of_tree: false,
             retained_bytes_max: usize::MAX,
         }
     }
 
     /// Copies the keys at a location if the walk still needs them. Must be called before they change, with their
-    /// table.
+    /// numbered database.
     pub(crate) fn before_write(
         &mut self,
         database: u32,
         db_index: u8,
         place: KeyLocation,
-        table: Option<&Table>,
+        keyspace: Option<&Keyspace>,
     ) {
-        if self.only.is_some_and(|only| only != database) {
+        let local = self.changed.as_ref().map(ChangedKeys::local);
+        let spilled = keyspace
+            .zip(local)
+            .and_then(|(keyspace, local)| Some((keyspace.space(local)?, keyspace.is_sealed(local, place))));
+        let is_wanted = spilled.map_or(!self.is_of_tree, |(_, is_sealed)| is_sealed);
+        if !is_wanted || self.only.is_some_and(|only| only != database) {
             return;
         }
         let db_index = self.original(database, db_index);
@@ -262,8 +307,12 @@ impl Walk {
         {
             return;
         }
-        let mut equal = table.into_iter().flat_map(|table| table.iter_equal(place.hash)).peekable();
-        if equal.peek().is_some() {
+        let mut equal = keyspace.into_iter().flat_map(|keyspace| keyspace.at(place)).peekable();
+        if let (Some((space, _)), Some(changed)) = (spilled, &mut self.changed) {
+            for record in equal {
+                changed.push(space, place, record);
+            }
+        } else if equal.peek().is_some() {
             let mut run = SlotRecords::begin(&mut self.ready, spot);
             equal.for_each(|record| run.push(record, &mut self.large));
             let written = run.end();
@@ -352,9 +401,12 @@ impl Walk {
             self.answers.chunk(&mut chunk, budget);
             self.note_owner(None, chunk.len());
         }
-        while chunk.len() < budget && (self.piece(&mut chunk) || self.step(databases, &mut chunk, budget)) {}
+        while chunk.len() + self.changed.as_ref().map_or(0, ChangedKeys::bytes) < budget
+            && (self.piece(&mut chunk) || self.step(databases, &mut chunk, budget))
+        {}
         let is_done = self.position.is_none() && self.detached.is_empty() && self.answers.is_empty();
-        if is_done && !self.ended && chunk.len() < budget {
+        let has_room = if self.changed.is_some() { chunk.is_empty() } else { chunk.len() < budget };
+        if is_done && !self.ended && has_room {
             chunk.push(END);
             chunk.extend_from_slice(&self.keys.to_le_bytes());
             self.ended = true;
@@ -391,11 +443,10 @@ impl Walk {
 
     /// Writes one run of records. Returns false if there is nothing left to write.
     fn step(&mut self, databases: &BTreeMap<u32, Database>, chunk: &mut Vec<u8>, budget: usize) -> bool {
-        if let Some((at, keyspace)) = self.detached.front_mut() {
-            let database = at.database;
-            match walk_run(chunk, keyspace, at, &self.ahead, &mut self.large, budget) {
-                Some(written) => self.note(database, written, chunk.len()),
-                None => drop(self.detached.pop_front()),
+        if let Some((mut at, keyspace)) = self.detached.pop_front() {
+            if let Some(written) = self.run(chunk, &keyspace, &mut at, budget) {
+                self.note(at.database, written, chunk.len());
+                self.detached.push_front((at, keyspace));
             }
             return true;
         }
@@ -404,9 +455,7 @@ impl Walk {
         let now_at = self.moved.get(&id).copied().unwrap_or(id.1);
         let keyspace = databases.get(&id.0).and_then(|database| database.keyspace(now_at));
         let keyspace = if !self.replaced.contains(&id) { keyspace } else { None };
-        let run = keyspace.and_then(|keyspace| {
-            walk_run(chunk, keyspace, &mut position, &self.ahead, &mut self.large, budget)
-        });
+        let run = keyspace.and_then(|keyspace| self.run(chunk, keyspace, &mut position, budget));
         self.position = match run {
             Some(written) => {
                 self.note(id.0, written, chunk.len());
@@ -420,6 +469,25 @@ impl Walk {
             self.ahead.pop_first();
         }
         true
+    }
+
+    /// Writes the next keys of a numbered database, and advances `at` past them. Returns `None` at its end.
+    fn run(
+        &mut self,
+        chunk: &mut Vec<u8>,
+        keyspace: &Keyspace,
+        at: &mut Spot,
+        budget: usize,
+    ) -> Option<Extent> {
+        if let Some(changed) = &mut self.changed
+            && let Some(space) = keyspace.space(changed.local())
+        {
+            walk_sealed(changed, space, keyspace, at, &self.ahead, budget)
+        } else if self.is_of_tree {
+            None
+        } else {
+            walk_run(chunk, keyspace, at, &self.ahead, &mut self.large, budget)
+        }
     }
 }
 
@@ -442,10 +510,11 @@ fn walk_run(
     large: &mut Option<VecDeque<LargeRecord>>,
     budget: usize,
 ) -> Option<Extent> {
-    let Some((slot, table)) = keyspace.tables_from(Slot::new(at.slot)?).next() else {
+    let Some(keys) = keyspace.slots_from(Slot::new(at.slot)?).next() else {
         *at = Spot { slot: SLOT_COUNT, hash: 0, ..*at };
         return None;
     };
+    let slot = keys.slot;
     if slot.number() != at.slot {
         *at = Spot { slot: slot.number(), hash: 0, ..*at };
     }
@@ -454,7 +523,8 @@ fn walk_run(
     let mut run = SlotRecords::begin(chunk, *at);
     let mut last = None;
     let mut next = end;
-    for (hash, record) in table.iter_from(at.hash) {
+    for record in keys.iter_from(at.hash) {
+        let hash = record.hash();
         if run.buffer.len() >= budget && last.is_some_and(|last| last != hash) {
             next = Spot { hash, ..*at };
             break;
@@ -462,15 +532,41 @@ fn walk_run(
         last = Some(hash);
         while written.next_if(|written| *written < hash).is_some() {}
         if written.peek() != Some(&hash) {
-            run.push(record, large);
+            run.push(&record, large);
         }
     }
     *at = next;
     Some(run.end())
 }
 
+/// Like [`walk_run`], for the sealed locations of a spilled numbered database. It adds nothing to the file.
+fn walk_sealed(
+    changed: &mut ChangedKeys,
+    space: u64,
+    keyspace: &Keyspace,
+    at: &mut Spot,
+    ahead: &BTreeSet<Spot>,
+    budget: usize,
+) -> Option<Extent> {
+    let mut last = None;
+    let mut next = Spot { slot: SLOT_COUNT, hash: 0, ..*at };
+    for (place, record) in keyspace.sealed_from(changed.local(), at.place()?) {
+        let spot = Spot { slot: place.slot.number(), hash: place.hash, ..*at };
+        if changed.bytes() >= budget && last.is_some_and(|last| last != place) {
+            next = spot;
+            break;
+        }
+        last = Some(place);
+        if !ahead.contains(&spot) {
+            changed.push(space, place, record);
+        }
+    }
+    *at = next;
+    Some(Extent { keys: 0, bytes: 0 })
+}
+
 /// Builds a run of one slot's records: `RECORDS | database u32 | db_index u8 | slot u16 | count u32 | records`.
-struct SlotRecords<'a> {
+pub(crate) struct SlotRecords<'a> {
     buffer: &'a mut Vec<u8>,
     start: usize,
     count_at: usize,
@@ -490,6 +586,23 @@ impl<'a> SlotRecords<'a> {
         SlotRecords { buffer, start, count_at, count: 0, at }
     }
 
+    /// Begins a run in a slot.
+    pub(crate) fn in_slot(
+        buffer: &'a mut Vec<u8>,
+        database: u32,
+        db_index: u8,
+        slot: Slot,
+    ) -> SlotRecords<'a> {
+        SlotRecords::begin(buffer, Spot { database, db_index, slot: slot.number(), hash: 0 })
+    }
+
+    /// Adds records that are encoded already. Returns the bytes of the buffer.
+    pub(crate) fn push_encoded(&mut self, count: usize, records: &[u8]) -> usize {
+        self.buffer.extend_from_slice(records);
+        self.count += count as u32;
+        self.buffer.len()
+    }
+
     fn push(&mut self, record: &crate::keyspace::StoredKey, large: &mut Option<VecDeque<LargeRecord>>) {
         if let Some(large) = large
             && let Some(value) = Frozen::of(record)
@@ -505,14 +618,14 @@ impl<'a> SlotRecords<'a> {
         self.count += 1;
     }
 
-    fn end(self) -> Extent {
+    pub(crate) fn end(self) -> Extent {
         self.buffer[self.count_at..self.count_at + 4].copy_from_slice(&self.count.to_le_bytes());
         Extent { keys: u64::from(self.count), bytes: (self.buffer.len() - self.start) as u64 }
     }
 }
 
 /// The numbers of keys and bytes written.
-struct Extent {
-    keys: u64,
+pub(crate) struct Extent {
+    pub(crate) keys: u64,
     bytes: u64,
 }

@@ -1,15 +1,17 @@
-//! Tracks the walks in progress: at most one snapshot of the whole shard, and any number of exports.
+//! Tracks the walks in progress: at most one snapshot of the whole shard and one checkpoint, and any number of exports.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::Walk;
 use crate::{
     budget::tally,
-    keyspace::{KeyLocation, Keyspace, Table},
+    keyspace::{KeyLocation, Keyspace},
 };
 
 /// The number that identifies the snapshot of the whole shard.
 pub(crate) const WHOLE: u64 = 0;
+/// The number that identifies the checkpoint.
+pub(crate) const CHECKPOINT: u64 = u64::MAX;
 
 /// The snapshots and exports in progress, each identified by a number.
 #[derive(Debug, Default)]
@@ -28,9 +30,18 @@ impl Walks {
         self.in_flight.insert(WHOLE, walk);
     }
 
+    /// Begins the checkpoint. None may be in progress.
+    pub(crate) fn begin_checkpoint(&mut self, walk: Walk) {
+        self.in_flight.insert(CHECKPOINT, walk);
+    }
+
+    pub(crate) fn has_checkpoint(&self) -> bool {
+        self.in_flight.contains_key(&CHECKPOINT)
+    }
+
     /// Begins an export under `number`. Returns false if that number is in use or reserved.
     pub(crate) fn begin(&mut self, number: u64, walk: Walk) -> bool {
-        let is_new = number != WHOLE && !self.in_flight.contains_key(&number);
+        let is_new = ![WHOLE, CHECKPOINT].contains(&number) && !self.in_flight.contains_key(&number);
         if is_new {
             self.in_flight.insert(number, walk);
         }
@@ -47,17 +58,17 @@ impl Walks {
         self.in_flight.remove(&number)
     }
 
-    /// Lets every walk copy the keys at a location. Must be called before they change, with their table. Ends the
+    /// Lets every walk copy the keys at a location. Must be called before they change, with their numbered database. Ends the
     /// exports that then exceed their limit.
     pub(crate) fn before_write(
         &mut self,
         database: u32,
         db_index: u8,
         place: KeyLocation,
-        table: Option<&Table>,
+        keyspace: Option<&Keyspace>,
     ) {
         self.in_flight.retain(|_, walk| {
-            tally::aside(|| walk.before_write(database, db_index, place, table));
+            tally::aside(|| walk.before_write(database, db_index, place, keyspace));
             !walk.is_over_limit()
         });
     }

@@ -2,12 +2,12 @@
 
 use meridian_command::acl::ScriptReport;
 use meridian_engine::{
-    Engine, SectionResult,
+    SectionResult,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::Format;
 
-use crate::support::{apply, call, restored, run, unframed, words};
+use crate::support::{Engine, apply, call, restored, run, unframed, words};
 
 /// Near and far elements of each kind, and a place to go on that does not follow from them.
 const FILL: [&str; 3] = ["ARSET a 0 1 2.5 text a-longer-text", "ARSET a 123456789012345 far", "ARSEEK a 77"];

@@ -1,9 +1,9 @@
 //! Blocked clients: order, chains, cancelling, snapshots.
 
-use crate::support::{apply, call, rest_of_snapshot, run, unframed, words};
+use crate::support::{Engine, Restorer, apply, call, rest_of_snapshot, run, unframed, words};
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    Applied, Engine, Restorer, SectionResult, Waiting,
+    Applied, SectionResult, Waiting,
     entry::{Builder, Header, SectionHead},
 };
 

@@ -6,9 +6,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, rdb::RdbWriter, wire};
 use meridian_engine::{
-    ChangeBatch, CorruptChanges, DataChange, Dialect, Engine, FeedError, ImportState, Plain, RdbFile,
-    RdbItem, RedisFeed, Replay, ReplayBase, ReplayError, ReplayStep, SectionResult, SlotMoveOrder,
-    SlotMoveReply,
+    ChangeBatch, CorruptChanges, DataChange, Dialect, FeedError, ImportState, Plain, RdbFile, RdbItem,
+    RedisFeed, Replay, ReplayBase, ReplayError, ReplayStep, SectionResult, SlotMoveOrder, SlotMoveReply,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, Feature, ShardId, SlotMap, SlotRange, all_slots, have_slot, slot_of};
@@ -16,7 +15,7 @@ use proptest::prelude::*;
 
 mod merging;
 
-use crate::support::{apply, call, entry, unframed, words};
+use crate::support::{Engine, apply, call, entry, unframed, words};
 
 const SHOP: DatabaseId = DatabaseId(3);
 const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];

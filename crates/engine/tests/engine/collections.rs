@@ -1,8 +1,8 @@
 //! Hashes and sets in random histories: applied twice, cut by snapshots, and against the time of their fields.
 
-use crate::support::{apply, call_in, entry, read, rest_of_snapshot, run, set, words};
+use crate::support::{Engine, Restorer, apply, call_in, entry, read, rest_of_snapshot, run, set, words};
 use meridian_command::Protocol;
-use meridian_engine::{Effect, Engine, EventClass, ReadError, Restorer};
+use meridian_engine::{Effect, EventClass, ReadError};
 use proptest::prelude::*;
 
 const SEED: u128 = 0x0fed_cba9_8765_4321_1234_5678_9abc_def0;
@@ -96,7 +96,17 @@ proptest! {
         }
         prop_assert_eq!(restored.digest(), one.digest());
         prop_assert_eq!(restored.next_due_ms(), one.next_due_ms());
-        prop_assert_eq!(restored.stats().keyspaces, one.stats().keyspaces);
+        // The memory of a cache follows from its history.
+        let stats = |engine: &Engine| {
+            let mut keyspaces = engine.stats().keyspaces;
+            if one.is_spilled() {
+                for keyspace in &mut keyspaces {
+                    (keyspace.table_bytes, keyspace.expiry_bytes) = (0, 0);
+                }
+            }
+            keyspaces
+        };
+        prop_assert_eq!(stats(&restored), stats(&one));
     }
 }
 

@@ -1,9 +1,8 @@
 //! Many databases in one shard.
 
-use meridian_engine::{Engine, Restorer};
 use meridian_topology::DatabaseId;
 
-use crate::support::{apply, call, entry, rest_of_snapshot};
+use crate::support::{Engine, Restorer, apply, call, entry, rest_of_snapshot};
 
 /// Sets keys in a database, and answers how many bytes each takes.
 fn bytes_per_key(engine: &mut Engine, database: u32, keys: usize) -> f64 {

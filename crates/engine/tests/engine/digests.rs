@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use meridian_command::{EngineCommand, wire};
-use meridian_engine::{Digest, DigestPart, Engine, RUN_SLOTS};
+use meridian_engine::{Digest, DigestPart, RUN_SLOTS};
 use meridian_topology::{DatabaseId, slot_of};
 
-use crate::support::{apply, entry, restored, run};
+use crate::support::{Engine, apply, entry, restored, run};
 
 fn filled() -> Engine {
     let mut engine = Engine::new(3);

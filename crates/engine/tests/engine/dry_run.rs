@@ -1,10 +1,10 @@
 //! Writes that change nothing have the same reply outside the log as in it.
 
 use meridian_command::{EngineCommand, Protocol, wire};
-use meridian_engine::{Engine, SectionResult};
+use meridian_engine::SectionResult;
 use meridian_topology::DatabaseId;
 
-use crate::support::{apply, call, entry, run, words};
+use crate::support::{Engine, apply, call, entry, run, words};
 
 /// The reply of a dry run, which must be that of the log.
 fn dry_run(engine: &mut Engine, record: Vec<u8>) -> Option<String> {

@@ -1,9 +1,9 @@
 //! What the node relies on: replies in order, sections executed once, reads that never see the wrong side of an expiry.
 
-use crate::support::{apply, call, entry, read, run, words};
+use crate::support::{Engine, apply, call, entry, read, run, words};
 use meridian_command::wire;
 use meridian_engine::{
-    Effect, Engine, ReadError, SectionResult,
+    Effect, ReadError, SectionResult,
     entry::{Builder, Header, SectionHead, check_commands},
 };
 use meridian_topology::{DatabaseId, Format};

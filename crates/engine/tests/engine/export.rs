@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::Protocol;
-use meridian_engine::{Engine, ExportChunk, ExportHandle, ExportLost, RdbFile, RdbItem, SectionResult};
+use meridian_engine::{ExportChunk, ExportHandle, ExportLost, RdbFile, RdbItem, SectionResult};
 use meridian_topology::{DatabaseId, Slot, slot_of};
 
-use crate::support::{apply, call_in, entry, unframed, words};
+use crate::support::{Engine, apply, call_in, entry, unframed, words};
 
 const NOW: u64 = 1_000_000;
 const LIBRARY: &[u8] = b"#!lua name=lib\nredis.register_function('f', function() return 1 end)";

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use meridian_command::{EngineCommand, ReplyError, wire};
 use meridian_engine::{
-    Engine, SectionResult, Waiting, encode_fence,
+    SectionResult, Waiting, encode_fence,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, DatabaseMode, Fence, slot_of};
 
-use crate::support::{apply, call, entry, read, restored, run, unframed, words};
+use crate::support::{Engine, apply, call, entry, read, restored, run, unframed, words};
 
 const LOADING: &str = "-LOADING Redis is loading the dataset in memory\r\n";
 

@@ -6,13 +6,13 @@ use meridian_command::{
     wire::{self, FollowGroup, FollowHead, FollowState},
 };
 use meridian_engine::{
-    ChangeBatch, Dialect, Engine, Evictor, Plain, RdbItem, Replay, ReplayBase, SectionResult, encode_fence,
+    ChangeBatch, Dialect, Evictor, Plain, RdbItem, Replay, ReplayBase, SectionResult, encode_fence,
 };
 use meridian_topology::{DatabaseId, DatabaseMode, Fence, ServerVersion, ShardId, all_slots, slot_of};
 
 use crate::{
     fences::{arguments, set_fence},
-    support::{apply, call, call_in, entry, read, restored, run, set, unframed, words},
+    support::{Engine, apply, call, call_in, entry, read, restored, run, set, unframed, words},
 };
 
 const TOKEN: u64 = 4;

@@ -1,10 +1,7 @@
 //! The formats of entries and snapshots, byte by byte. A change here is a new version, and the old one stays readable.
 
-use crate::support::{apply, call, read, rest_of_snapshot, words};
-use meridian_engine::{
-    Engine, Restorer,
-    entry::{Builder, Header, SectionHead},
-};
+use crate::support::{Engine, Restorer, apply, call, read, rest_of_snapshot, words};
+use meridian_engine::entry::{Builder, Header, SectionHead};
 use meridian_topology::{DatabaseId, Format};
 
 const ENTRY: &str = "01e803000000000000070000000000000000000000050000000000000001000000000000000000000000000000\

@@ -1,12 +1,12 @@
 //! Scripts of users who may not do everything: what they may do comes with the call.
 
-use crate::support::{apply, entry, unframed};
+use crate::support::{Engine, apply, entry, unframed};
 use meridian_command::{
     EngineCommand, Protocol, Route,
     acl::{AclDenial, Grant, ScriptReport, User},
     resolve, wire,
 };
-use meridian_engine::{Engine, SectionResult};
+use meridian_engine::SectionResult;
 use meridian_topology::DatabaseId;
 
 fn bounds() -> Vec<u8> {

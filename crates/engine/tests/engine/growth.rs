@@ -7,11 +7,10 @@
 mod cases;
 
 mod timed {
-    use meridian_engine::Engine;
     use rustix::time::{ClockId, clock_gettime};
 
     use super::cases::{CASES, Case, Growth};
-    use crate::support::{apply, call, entry, run};
+    use crate::support::{Engine, apply, call, entry, run};
 
     /// Elements of a small collection.
     const SMALL: usize = 1000;

@@ -1,8 +1,8 @@
 //! Commands under an idempotency key: executed once, whoever sends them again, and on whichever replica.
 
-use crate::support::{apply, call, call_in, entry, restored, run, set, unframed, words};
+use crate::support::{Engine, apply, call, call_in, entry, restored, run, set, unframed, words};
 use meridian_command::{EngineCommand, Protocol, wire, wire::AttemptStep};
-use meridian_engine::{Engine, SectionResult};
+use meridian_engine::SectionResult;
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -5,10 +5,10 @@ use meridian_command::{
     search::{Catalog, Column, ColumnForm, Datum, DocumentType, IndexDefinition},
     wire,
 };
-use meridian_engine::{DocumentPin, Engine, Fetched, PinKind, PinLost, Projection};
+use meridian_engine::{DocumentPin, Fetched, PinKind, PinLost, Projection};
 use meridian_topology::{DatabaseId, Format};
 
-use crate::support::{reply_in, run};
+use crate::support::{Engine, reply_in, run};
 
 const DATABASE: DatabaseId = DatabaseId::DEFAULT;
 const NOW_MS: u64 = 1_790_000_000_000;

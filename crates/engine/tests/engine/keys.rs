@@ -3,10 +3,9 @@
 pub(crate) mod real_times;
 
 use meridian_command::resolve;
-use meridian_engine::Engine;
 use proptest::prelude::*;
 
-use crate::support::{run, words};
+use crate::support::{Engine, run, words};
 
 /// Keys, groups and consumers that are called like options.
 const NAMES: [&str; 10] =

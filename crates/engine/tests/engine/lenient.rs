@@ -2,12 +2,12 @@
 
 use meridian_command::wire::ExecutionMode;
 use meridian_engine::{
-    Engine, SectionResult,
+    SectionResult,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, Feature, Format};
 
-use crate::support::{apply, call, run, unframed, words};
+use crate::support::{Engine, apply, call, run, unframed, words};
 
 /// Calls that clients over HTTP may make, and what they are answered.
 const CALLS: [(&str, &str); 7] = [

@@ -8,12 +8,12 @@ use meridian_command::{
     },
 };
 use meridian_engine::{
-    Engine, RealTime, SectionResult,
+    RealTime, SectionResult,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, ShardId};
 
-use crate::support::{apply, call, entry, restored, set, unframed, words};
+use crate::support::{Engine, apply, call, entry, restored, set, unframed, words};
 
 const NOW_MS: u64 = 1_000_000;
 

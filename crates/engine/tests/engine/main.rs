@@ -29,5 +29,6 @@ mod scan;
 mod script_budgets;
 mod scripts;
 mod slot_move;
+mod spill;
 mod support;
 mod transactions;

@@ -1,12 +1,9 @@
 //! Entries of format 5 keep the prices of their release.
 
-use meridian_engine::{
-    Engine,
-    entry::{Builder, Header, SectionHead},
-};
+use meridian_engine::entry::{Builder, Header, SectionHead};
 use meridian_topology::Format;
 
-use crate::support::{apply, call, words};
+use crate::support::{Engine, apply, call, words};
 
 /// Calls on every data structure and index, with many and long elements.
 fn lines() -> Vec<String> {

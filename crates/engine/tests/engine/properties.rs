@@ -1,14 +1,12 @@
 //! Random histories: against a naive model, applied twice, and cut by snapshots.
 
 use crate::support::{
-    apply, call_in, entry,
+    Engine, Restorer, apply, call_in, entry,
     model::{Model, Step},
     rest_of_snapshot, unframed,
 };
 use meridian_command::Protocol;
-use meridian_engine::{
-    Engine, KeyspaceStats, Restorer, SectionResult, entry::Builder, entry::Header, entry::SectionHead,
-};
+use meridian_engine::{KeyspaceStats, SectionResult, entry::Builder, entry::Header, entry::SectionHead};
 use meridian_topology::DatabaseId;
 use proptest::prelude::*;
 

@@ -5,12 +5,12 @@ use meridian_command::{
     wire::{self, ChannelCounts, ExecutionMode, ReceiverCounts, SubscriptionKind, deferred},
 };
 use meridian_engine::{
-    Effect, Engine, SectionResult,
+    Effect, SectionResult,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, Format};
 
-use crate::support::{apply, unframed};
+use crate::support::{Engine, apply, unframed};
 
 const COUNTS: &str = "local n = redis.call('incr', 'n') return {n, redis.call('publish', 'a', n)}";
 

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::{apply, call, entry, read, run, unframed, words};
+use crate::support::{Engine, apply, call, entry, read, run, unframed, words};
 use meridian_command::{EngineCommand, Protocol, wire};
-use meridian_engine::Engine;
 use meridian_topology::{DatabaseId, slot_of};
 
 /// Scans on, up to a slot: the next cursor and the keys.

@@ -2,13 +2,13 @@
 
 use meridian_command::{EngineCommand, wire};
 use meridian_engine::{
-    Engine, SectionResult,
+    SectionResult,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, Format};
 
 use crate::support::{
-    LAST_WITHOUT_STOPS, apply, call, entry, only_reply, reply_in, restored, run, set, unframed, words,
+    Engine, LAST_WITHOUT_STOPS, apply, call, entry, only_reply, reply_in, restored, run, set, unframed, words,
 };
 
 fn eval(script: &str) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! Scripts that call commands of the engine.
 
-use crate::support::{apply, call, entry, read, restored, run, set, words};
-use meridian_engine::{Engine, in_place_of_reads};
+use crate::support::{Engine, apply, call, entry, read, restored, run, set, words};
+use meridian_engine::in_place_of_reads;
 
 /// Evaluates a script with the key `k`.
 fn eval(engine: &mut Engine, script: &str) -> String {

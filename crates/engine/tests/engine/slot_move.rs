@@ -7,7 +7,7 @@ mod recovery;
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    Engine, ImportState, ReadError, SectionResult, SlotCopyError, SlotMoveOrder, SlotMoveReply, Waiting,
+    ImportState, ReadError, SectionResult, SlotCopyError, SlotMoveOrder, SlotMoveReply, Waiting,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
@@ -17,7 +17,7 @@ use proptest::prelude::*;
 
 use crate::{
     fences::{execute, numbered, set_fence, set_run},
-    support::{apply, call, call_in, entry, restored, unframed, words},
+    support::{Engine, apply, call, call_in, entry, restored, unframed, words},
 };
 
 const SHOP: u32 = 3;

@@ -1,13 +1,16 @@
 //! A shard driven from words, as a client would write them.
 
+mod engine;
 pub(crate) mod model;
 
 use meridian_command::{Command, EngineCommand, Protocol, acl::ScriptReport, resolve, wire};
 use meridian_engine::{
-    Applied, Engine, ReadError, Restorer, SectionResult,
+    Applied, ReadError, SectionResult,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, Feature, Format};
+
+pub(crate) use self::engine::{Engine, Restorer};
 
 /// The last format in which a limit leaves the earlier writes of a script or a transaction.
 pub(crate) const LAST_WITHOUT_STOPS: Format = Feature::Trials.format();

@@ -1,8 +1,10 @@
 //! EXEC and WATCH as proxies send them.
 
-use crate::support::{apply, call, call_in, entry, rest_of_snapshot, restored, run, unframed, words};
+use crate::support::{
+    Engine, Restorer, apply, call, call_in, entry, rest_of_snapshot, restored, run, unframed, words,
+};
 use meridian_command::{EngineCommand, Protocol, wire};
-use meridian_engine::{Engine, Restorer, SectionResult};
+use meridian_engine::SectionResult;
 
 fn internal(command: EngineCommand, db_index: u8, args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -81,6 +81,11 @@ impl<T> EngineLock<T> {
         PoisonOnPanic(&self.broken)
     }
 
+    /// Whether a writer has panicked.
+    pub(super) fn is_broken(&self) -> bool {
+        self.broken.load(Ordering::Acquire)
+    }
+
     /// Returns a read guard for use on another thread, if the lock is available right now and not poisoned.
     pub(super) fn read_blocking(&self) -> Option<OwnedReadGuard<T>> {
         let guard = self.lock.try_read_arc()?;

@@ -101,7 +101,7 @@ impl LongRead {
                 }
             }
             Some(Err(ReadError::Malformed | ReadError::NotARead)) => BatchOutcome::Malformed,
-            Some(Ok(_)) | None => BatchOutcome::NotLeader(None),
+            Some(Ok(_) | Err(ReadError::Unreadable)) | None => BatchOutcome::NotLeader(None),
             Some(Err(ReadError::Long)) => all_deferred(batch.count),
             Some(Err(ReadError::Locked)) if batch.lane != 0 => all_locked(batch.count),
             Some(Err(ReadError::NeedsTick | ReadError::Moved | ReadError::Locked)) => {

@@ -187,6 +187,7 @@ impl ReadOnlyScripts {
                 Some(Ok(Err(ReadError::Long))) => all_deferred(count),
                 Some(Ok(Err(ReadError::Locked))) if may_defer => all_locked(count),
                 Some(Ok(Err(ReadError::Locked))) => BatchOutcome::Busy,
+                Some(Ok(Err(ReadError::Unreadable))) => BatchOutcome::NotLeader(None),
                 Some(Ok(Err(_))) => BatchOutcome::Malformed,
                 // The script changed nothing, so its panic need not stop this replica, and then each next leader on a
                 // retry.

@@ -1,6 +1,8 @@
 //! Implements a replica's Raft state machine: the engine behind a lock.
 
+mod checkpoints;
 mod snapshots;
+pub(super) mod spilling;
 
 use std::{
     collections::BTreeSet,
@@ -13,13 +15,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use meridian_command::settings::eviction::Policy;
 use meridian_engine::{
     Allowance, Applied, Effect, Engine, Evictor, ExpectedCost, ExportChunk, ExportHandle, ExportLost,
     LateReply, MemoryLimit, Moment, ReadError, ReadMode, ReadOutcome, SectionResult, Victim, entry,
 };
 use meridian_meta::gauge::BusyTime;
-use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
+use meridian_raft::{Expansion, ProposalReply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_storage::Spool;
@@ -41,6 +44,7 @@ use super::{
     scripts::ReadOnlyScripts,
     search::ShardIndexes,
     spooler::{SpoolMemory, Spooler},
+    test_cache::TestCache,
     tracking::Trackers,
 };
 use crate::{health::clock::NodeClock, hot_keys::HotKeysObserver, profile::Profiler};
@@ -91,6 +95,8 @@ pub struct ShardState {
     pub(crate) served: OnceLock<Arc<meridian_router::ServedUsage>>,
     spooler: OnceLock<Arc<Spooler>>,
     backlogs: OnceLock<ReplicaBacklogs>,
+    spill: OnceLock<spilling::ReplicaSpill>,
+    empty_cache: TestCache,
 }
 
 /// The keys that an eviction policy may evict.
@@ -199,6 +205,8 @@ impl ShardState {
             served: OnceLock::new(),
             spooler: OnceLock::new(),
             backlogs: OnceLock::new(),
+            spill: OnceLock::new(),
+            empty_cache: TestCache::from_environment(),
         });
         state.note_memory(&state.engine.read().engine);
         state
@@ -240,6 +248,7 @@ impl ShardState {
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> ReadAttempt {
+        self.fetch(|engine| engine.plan_fetch(database, commands));
         let state = self.engine.read_soon().filter(|state| state.applied >= min_index);
         let Some(state) = state else { return ReadAttempt::Busy };
         if state.engine.meets_lock(database, commands) {
@@ -549,6 +558,17 @@ impl ShardState {
         applied
     }
 
+    #[inline]
+    fn keep_within_cache(&self, engine: &mut Engine) {
+        self.empty_cache.drop_keys(engine);
+        if let Some(spill) = self.spilled() {
+            let freed = self.trim(spill, engine);
+            if !freed.is_empty() {
+                blocking::discard(freed);
+            }
+        }
+    }
+
     fn note_memory(&self, engine: &Engine) {
         // The room of a discarded engine stays reserved for its successor.
         if self.generation().is_none() {
@@ -588,6 +608,10 @@ impl ShardState {
 
 /// Skipping an entry is safe only if every replica skips it, which none can know. This stops before the replicas diverge.
 fn stop_at(shard: ShardId, index: u64, error: &entry::CorruptEntry) -> ! {
+    if *error == entry::CorruptEntry::Unreadable {
+        // A bad disk is no bug, so this bypasses the panic hook.
+        std::panic::resume_unwind(Box::new(error.to_string()));
+    }
     panic!("shard {shard}: entry {index} cannot be applied: {error}")
 }
 
@@ -615,6 +639,7 @@ impl StateMachine for ShardState {
         let payload = corrupted.as_ref().unwrap_or(payload);
         let begun = Instant::now();
         let mut spooler = None;
+        self.fetch(|engine| engine.plan_fetch_for_entry(payload));
         let reads = self.scripts.due(payload, &self.engine);
         let work;
         let mut worked;
@@ -646,6 +671,7 @@ impl StateMachine for ShardState {
             if engine.archive().is_on() || engine.archive().scope_index == index {
                 spooler = self.spooler().inspect(|spooler| spooler.applied(engine, applied.changes));
             }
+            self.keep_within_cache(engine);
             self.arrive(index);
             self.clock.applied(&state.engine);
             self.note_memory(&state.engine);
@@ -696,7 +722,15 @@ impl StateMachine for ShardState {
     }
 
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource> {
-        Box::new(self.snapshot_source())
+        self.snapshot_source()
+    }
+
+    fn backpressure(&self) -> Option<BoxFuture<'static, ()>> {
+        self.spilled()?.backpressure()
+    }
+
+    fn expansion(&self, snapshot: u128, first_chunk: &[u8]) -> io::Result<Option<Expansion>> {
+        self.expand(snapshot, first_chunk)
     }
 
     fn restore(&self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()> {

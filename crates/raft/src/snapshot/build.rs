@@ -57,14 +57,14 @@ impl SnapshotBuilder {
         let file = if has_threads() {
             offload(move || {
                 while blocks.write(&mut writer, source.as_mut())? {}
-                writer.finish()
+                source.finish(writer)
             })
             .await?
         } else {
             while blocks.write(&mut writer, source.as_mut())? {
                 tokio::task::yield_now().await;
             }
-            writer.finish()?
+            source.finish(writer)?
         };
         tracing::info!(shard = self.store.group, bytes = file.bytes(), meta = %self.meta, "snapshot written");
         Ok(())
@@ -80,9 +80,7 @@ impl BlockWriter {
     fn write(&mut self, writer: &mut SnapshotWriter, source: &mut dyn SnapshotSource) -> io::Result<bool> {
         let next = source.next_chunk()?;
         if let Some(chunk) = &next {
-            frames::put_owners(&mut self.0, &source.owners());
-            frames::put_head(&mut self.0, chunk);
-            self.0.extend_from_slice(chunk);
+            frames::put_chunk(&mut self.0, chunk, &source.owners());
         }
         while self.0.len() >= BLOCK_BYTES || next.is_none() && !self.0.is_empty() {
             writer.write(&self.0.split_to(BLOCK_BYTES.min(self.0.len())))?;

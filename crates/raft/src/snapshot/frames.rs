@@ -9,13 +9,24 @@ use std::{collections::VecDeque, io};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use meridian_topology::{DatabaseId, OwnedBytes};
 
+use crate::machine::SnapshotSource;
+
 const LENGTH_BYTES: usize = 4;
 const LONG_LENGTH_MARKER: u32 = u32::MAX;
 const LONG_LENGTH_BYTES: usize = 8;
 const OWNERS_MARKER: u32 = u32::MAX - 1;
 
+/// Appends a chunk with its owners. An empty one is left out.
+pub(super) fn put_chunk(out: &mut BytesMut, chunk: &[u8], owners: &[OwnedBytes]) {
+    if !chunk.is_empty() {
+        put_owners(out, owners);
+        put_head(out, chunk);
+        out.extend_from_slice(chunk);
+    }
+}
+
 /// Appends the owners of the next chunk's bytes, if it has any.
-pub(super) fn put_owners(out: &mut BytesMut, owners: &[OwnedBytes]) {
+fn put_owners(out: &mut BytesMut, owners: &[OwnedBytes]) {
     if !owners.is_empty() {
         out.put_u32_le(OWNERS_MARKER);
         out.put_u64_le(owners.len() as u64);
@@ -27,7 +38,7 @@ pub(super) fn put_owners(out: &mut BytesMut, owners: &[OwnedBytes]) {
 }
 
 /// Appends the length prefix of a chunk.
-pub(super) fn put_head(out: &mut BytesMut, chunk: &[u8]) {
+fn put_head(out: &mut BytesMut, chunk: &[u8]) {
     match u32::try_from(chunk.len()) {
         Ok(length) if length < OWNERS_MARKER => out.put_u32_le(length),
         _ => {
@@ -41,17 +52,48 @@ fn torn() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "a snapshot ends within a chunk")
 }
 
-/// Tells which databases own the bytes of a stream of blocks.
-pub(super) struct OwnerReader<I> {
-    chunks: ChunkReader<I>,
+/// The owners of the bytes of a stream that have not been taken yet.
+#[derive(Default)]
+pub(super) struct OwnerRuns {
     /// The runs that end after `position`, by their offsets in the stream.
     runs: VecDeque<OwnedBytes>,
     position: usize,
 }
 
+impl OwnerRuns {
+    /// For a stream that is read from an offset on.
+    pub(super) fn at(position: usize) -> OwnerRuns {
+        OwnerRuns { runs: VecDeque::new(), position }
+    }
+
+    /// Adds a chunk that ends at the offset `end` of the stream.
+    pub(super) fn add(&mut self, chunk: &[u8], owners: &[OwnedBytes], end: usize) {
+        let first = end - chunk.len();
+        self.runs.push_back(OwnedBytes { owner: None, end: first });
+        self.runs.extend(owners.iter().map(|run| OwnedBytes { end: first + run.end, ..*run }));
+        self.runs.push_back(OwnedBytes { owner: None, end });
+    }
+
+    /// The owners of the next `length` bytes, whose chunks must have been added, with offsets from their start.
+    pub(super) fn take(&mut self, length: usize) -> Vec<OwnedBytes> {
+        let start = self.position;
+        self.position += length;
+        let mut taken: Vec<_> =
+            std::iter::from_fn(|| self.runs.pop_front_if(|run| run.end < self.position)).collect();
+        taken.extend(self.runs.front().map(|run| OwnedBytes { end: self.position, ..*run }));
+        taken.into_iter().map(|run| OwnedBytes { end: run.end - start, ..run }).collect()
+    }
+}
+
+/// Tells which databases own the bytes of a stream of blocks.
+pub(super) struct OwnerReader<I> {
+    chunks: ChunkReader<I>,
+    owners: OwnerRuns,
+}
+
 impl<I: Iterator<Item = io::Result<Bytes>>> OwnerReader<I> {
     pub(super) fn new(blocks: I) -> Self {
-        OwnerReader { chunks: ChunkReader::new(blocks), runs: VecDeque::new(), position: 0 }
+        OwnerReader { chunks: ChunkReader::new(blocks), owners: OwnerRuns::default() }
     }
 
     /// Passes over the next `length` bytes.
@@ -64,21 +106,15 @@ impl<I: Iterator<Item = io::Result<Bytes>>> OwnerReader<I> {
 
     /// The owners of the next `length` bytes, with offsets from their start.
     pub(super) fn take(&mut self, length: usize) -> io::Result<Vec<OwnedBytes>> {
-        let start = self.position;
-        self.position += length;
-        while self.runs.back().is_none_or(|last| last.end < self.position) {
+        while self.owners.runs.back().is_none_or(|last| last.end < self.owners.position + length) {
             let chunk = self.chunks.read()?.ok_or_else(torn)?;
-            let end = self.chunks.gathered as usize - self.chunks.buffer.len();
-            let first = end - chunk.len();
-            self.runs.push_back(OwnedBytes { owner: None, end: first });
-            self.runs
-                .extend(self.chunks.owners.iter().map(|run| OwnedBytes { end: first + run.end, ..*run }));
-            self.runs.push_back(OwnedBytes { owner: None, end });
+            self.owners.add(
+                &chunk,
+                &self.chunks.owners,
+                self.chunks.gathered as usize - self.chunks.buffer.len(),
+            );
         }
-        let mut taken: Vec<_> =
-            std::iter::from_fn(|| self.runs.pop_front_if(|run| run.end < self.position)).collect();
-        taken.extend(self.runs.front().map(|run| OwnedBytes { end: self.position, ..*run }));
-        Ok(taken.into_iter().map(|run| OwnedBytes { end: run.end - start, ..run }).collect())
+        Ok(self.owners.take(length))
     }
 }
 
@@ -140,6 +176,16 @@ impl<I: Iterator<Item = io::Result<Bytes>>> ChunkReader<I> {
             return Err(torn());
         }
         Ok(Some(self.buffer.split_to(length).freeze()))
+    }
+}
+
+impl<I: Iterator<Item = io::Result<Bytes>> + Send> SnapshotSource for ChunkReader<I> {
+    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.read()?.map(Vec::from))
+    }
+
+    fn owners(&mut self) -> Vec<OwnedBytes> {
+        self.owners.clone()
     }
 }
 

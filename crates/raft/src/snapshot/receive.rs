@@ -7,7 +7,7 @@ use meridian_rt::blocking::offload;
 use meridian_storage::SnapshotWriter;
 use tonic::{Status, Streaming};
 
-use super::store::SnapshotHandle;
+use super::{UNKNOWN_LENGTH, store::SnapshotHandle};
 use crate::{
     log_store::wait,
     replica::RaftReplica,
@@ -61,16 +61,18 @@ pub(crate) async fn receive(
         return Err(Status::unavailable("the replica has to be reset"));
     }
     let mut writer = resume(replica, &offer)?;
+    let mut length = offer.length;
     let mut next = Some(first);
     while let Some(mut chunk) = next {
         if chunk.compressed {
             let data = chunk.data;
             chunk.data = offload(move || crate::compression::expand(&data)).await?;
         }
-        if chunk.offset != writer.bytes()
-            || chunk.data.len() as u64 > offer.length.saturating_sub(writer.bytes())
-        {
+        if chunk.offset != writer.bytes() || chunk.data.len() as u64 > length.saturating_sub(writer.bytes()) {
             return Err(Status::out_of_range("not the next part of the snapshot"));
+        }
+        if chunk.is_last && length == UNKNOWN_LENGTH {
+            length = chunk.offset + chunk.data.len() as u64;
         }
         if !chunk.data.is_empty() {
             let (same, written) = offload(move || {
@@ -83,7 +85,7 @@ pub(crate) async fn receive(
         }
         next = chunks.message().await?;
     }
-    if writer.bytes() != offer.length {
+    if writer.bytes() != length {
         return Err(Status::data_loss("the snapshot ended early"));
     }
     // Seal now, so that a full disk fails the transfer; during installation it would stop the replica.
@@ -93,7 +95,7 @@ pub(crate) async fn receive(
     })
     .await;
     sealed.map_err(disk)?;
-    tracing::info!(shard = %replica.shard, bytes = offer.length, %meta, "snapshot received");
+    tracing::info!(shard = %replica.shard, bytes = length, %meta, "snapshot received");
     let snapshot = Snapshot { meta, snapshot: SnapshotHandle::Received(writer) };
     let response = replica.raft.install_full_snapshot(vote, snapshot).await;
     let response = response.map_err(|error| Status::unavailable(format!("not installed: {error}")))?;

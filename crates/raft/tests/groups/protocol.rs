@@ -63,6 +63,7 @@ fn snapshot() -> (pb::SnapshotOffer, Vec<u8>) {
 
 fn chunks(offer: &pb::SnapshotOffer, data: &[u8], from: usize, to: usize) -> Vec<pb::SnapshotChunk> {
     let head = pb::SnapshotChunk {
+        is_last: false,
         compressed: false,
         offer: Some(offer.clone()),
         offset: from as u64,
@@ -71,7 +72,7 @@ fn chunks(offer: &pb::SnapshotOffer, data: &[u8], from: usize, to: usize) -> Vec
     let mut chunks = vec![head];
     for start in (from..to).step_by(10_000) {
         let data = Bytes::copy_from_slice(&data[start..to.min(start + 10_000)]);
-        chunks.push(pb::SnapshotChunk { compressed: false, offer: None, offset: start as u64, data });
+        chunks.push(pb::SnapshotChunk { offset: start as u64, data, ..Default::default() });
     }
     chunks
 }

@@ -302,6 +302,10 @@ impl Disk for Mount {
         Ok(Box::new(SimLock { mount, path: path.to_owned() }))
     }
 
+    fn is_simulated(&self) -> bool {
+        true
+    }
+
     fn sync_delay(&self) -> Duration {
         self.shared.world.lock().sync_delay
     }

@@ -75,6 +75,10 @@ impl Disk for SlowDisk {
         self.disk.lock(path)
     }
 
+    fn is_simulated(&self) -> bool {
+        self.disk.is_simulated()
+    }
+
     fn sync_delay(&self) -> Duration {
         self.disk.sync_delay() + Duration::from_micros(self.delay_micros.load(Ordering::Relaxed))
     }

@@ -16,7 +16,7 @@ const FREE_BYTES_MIN: u64 = 64 << 20;
 /// The data key of a snapshot file, complete or not. `None` for an empty file that is being written, and for other files.
 pub(crate) fn key_use(disk: &dyn Disk, path: &Path) -> io::Result<Option<KeyUse>> {
     let is_needed = match parse_name(&path.file_name().unwrap_or_default().to_string_lossy()) {
-        Named::Whole(..) => true,
+        Named::Whole(..) | Named::Pending(..) => true,
         Named::Partial(_) | Named::Temporary => false,
         Named::Other => return Ok(None),
     };

@@ -8,6 +8,7 @@ use meridian_rt::disk::File;
 use super::{
     Origin, SnapshotFile, Snapshots,
     format::{KEY_PURPOSE, SnapshotHeader, Trailer},
+    pending::PendingFile,
 };
 use crate::{
     chunk::{self, CHUNK_HEADER, ChunkHeader},
@@ -32,6 +33,7 @@ pub struct SnapshotWriter {
     file: Box<dyn File>,
     cipher: FileCipher,
     group: u32,
+    id: u128,
     origin: Origin,
     buffer: Vec<u8>,
     /// The file offset at which the buffer will be written.
@@ -109,6 +111,7 @@ impl SnapshotWriter {
             path,
             file,
             group: header.group,
+            id: header.id,
             origin,
             buffer: header.encode(&cipher)?,
             cipher,
@@ -169,6 +172,26 @@ impl SnapshotWriter {
         let file = self.snapshots.install(&self.path, self.group, self.origin)?;
         self.state = WriteState::Finished;
         Ok(file)
+    }
+
+    /// Makes a locally built snapshot survive a crash without installing it.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::Interrupted`] if another snapshot was installed since it was begun; or if the disk fails.
+    pub(crate) fn make_pending(mut self) -> io::Result<PendingFile> {
+        self.seal()?;
+        let newest = self.snapshots.latest(self.group).map(|file| file.id());
+        if self.origin != (Origin::Built { newest }) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        let pending = PendingFile::new(self.snapshots.clone(), self.group, self.id, newest);
+        let store = &self.snapshots.0;
+        store.disk.rename(&self.path, &pending.path())?;
+        // Dropping the writer deletes the file under this name.
+        self.path = pending.path();
+        store.disk.sync_dir(&store.directory)?;
+        self.state = WriteState::Finished;
+        Ok(pending)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -258,6 +258,8 @@ features! {
     PayloadsByContent = 8,
     /// `FT.CREATE` takes `TEMPORARY`.
     TemporaryIndexes = 8,
+    /// A replica may keep its keys in a tree, and send snapshots whose length is not known in advance.
+    Spilling = 8,
 }
 
 #[cfg(test)]
@@ -376,6 +378,7 @@ mod tests {
                 ScriptServer,
                 PayloadsByContent,
                 TemporaryIndexes,
+                Spilling,
             ],
         ),
     ];

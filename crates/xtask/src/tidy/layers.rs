@@ -89,6 +89,11 @@ const DEPENDENCY_RULES: &[DependencyRule] = &[
         users: &["meridian-cipher"],
         reason: "one crate chooses keys and nonces",
     },
+    DependencyRule {
+        dependency: "lsm-tree",
+        users: &["meridian-storage"],
+        reason: "the tree needs the guards of storage",
+    },
     DependencyRule { dependency: "mlua", users: &["meridian-script"], reason: "scripts run in one sandbox" },
     DependencyRule {
         dependency: "turmoil",

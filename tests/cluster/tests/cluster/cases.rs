@@ -34,7 +34,18 @@ fn a_cluster_answers_every_case() {
     });
 }
 
-/// The short form of the test above, which waits for thousands of syncs.
+/// One node never spills, one spills into a tree and keeps no clean key, and one drops every key after each entry.
+#[test]
+fn every_case_holds_with_any_cache() {
+    let Some(setup) = crate::spilling::setup(3) else { return };
+    setup.run_unformed(|cluster| {
+        crate::spilling::form(cluster, &["empty", "0", ""])?;
+        every_case(cluster, 0, Protocol::Resp2, |wanted, _| wanted.to_owned())?;
+        crate::consistency::wait_equal(cluster)
+    });
+}
+
+/// The short form of the first test, which waits for thousands of syncs.
 #[test]
 fn a_cluster_answers_a_sample_of_the_cases() {
     Setup::new(3).run(|cluster| {

@@ -80,6 +80,7 @@ mod secrets;
 mod shared_connections;
 mod slot_moves;
 mod slow_disk;
+mod spilling;
 mod stops;
 mod subkey_events;
 mod timed;

@@ -9,6 +9,8 @@
 
 #[path = "determinism/archive.rs"]
 mod archive;
+#[path = "determinism/cache.rs"]
+mod cache;
 #[path = "determinism/calls.rs"]
 pub(crate) mod calls;
 #[path = "determinism/log.rs"]

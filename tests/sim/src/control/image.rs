@@ -9,7 +9,7 @@ use std::{
 use meridian_rt::disk::{Disk, SimDisk};
 
 /// A simulated disk lists only files.
-const FOLDERS: [&str; 4] = ["/data", "/data/log", "/data/snapshots", "/data/spool"];
+const FOLDERS: [&str; 5] = ["/data", "/data/log", "/data/snapshots", "/data/spool", "/data/trees"];
 
 /// The contents of all files, by path.
 #[derive(PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use meridian_node::{
     Checker, Shards, exec,
-    shard::{Shard, ShardState, resolve_transactions},
+    shard::{KeyCache, Shard, ShardState, resolve_transactions},
 };
 use meridian_raft::{AddressBook, BootstrapError, HostOptions, RaftHost};
 use meridian_router::{
@@ -20,7 +20,7 @@ use meridian_topology::{ClusterMap, Format, NodeId};
 use tokio::sync::{mpsc, watch};
 use tonic::service::Routes;
 
-use super::{DATA, Failed, Order, obey, report_readers};
+use super::{DATA, Failed, Order, key_cache_bytes, obey, report_readers};
 use crate::{
     client,
     invariants::no_divergence,
@@ -76,7 +76,7 @@ async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::Unbounde
     let log = Log::open(Arc::clone(&disk), &directory.log(), log_options(world))?;
     let snapshots = Snapshots::open(Arc::clone(&disk), &directory.snapshots())?;
     let addresses = Arc::new(Book(world.map(), watch::Sender::new(0)));
-    let mut options = HostOptions::new(CLUSTER, node, log.clone(), snapshots, addresses);
+    let mut options = HostOptions::new(CLUSTER, node, log.clone(), snapshots.clone(), addresses);
     options.snapshot_log_bytes = world.scenario.snapshot_log_bytes;
     options.surplus_delay = world.scenario.surplus_delay();
     let host = RaftHost::new(options);
@@ -91,9 +91,11 @@ async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::Unbounde
     tokio::spawn(
         net::server().add_routes(checker.add_service_to(routes)).serve_with_incoming(net::incoming(listener)),
     );
+    let key_cache = KeyCache::new(key_cache_bytes(node), shards.format().clone());
     for shard in &world.scenario.shards {
         let state =
             ShardState::new(*shard, HASH_SEED, Arc::clone(shards.memory()), Arc::clone(shards.clock()));
+        state.spill_into(&snapshots, Arc::clone(&key_cache));
         let group = host.open(*shard, Arc::clone(&state) as _).await?;
         if world.scenario.voters.first() == Some(&node) {
             match group.bootstrap(world.scenario.voters.clone()).await {

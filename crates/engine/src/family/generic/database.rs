@@ -2,7 +2,6 @@
 //! keys.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
-use meridian_topology::Slot;
 
 use crate::{
     family::Outcome,
@@ -16,18 +15,17 @@ pub(crate) fn dbsize(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'
 
 pub(crate) fn keys(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let pattern = &args[0];
-    let records = reader.tables_from(Slot::default()).flat_map(|(_, table)| table.iter());
     let mut found = Vec::new();
-    for (_, record) in records {
+    for record in reader.all_keys() {
         if (pattern == b"*" || reader.meter().glob(pattern, record.key(), false)?)
-            && reader.is_visible(record)
+            && reader.is_visible(&record)
         {
-            found.push(record.key());
+            found.push(record.into_name());
         }
     }
     reply.array(found.len());
     for key in found {
-        reply.bulk(key);
+        reply.bulk(&key);
     }
     Ok(())
 }

@@ -52,6 +52,6 @@ pub(super) fn type_name(record: &StoredKey, reply: &ReplyWriter<'_>) -> &'static
 }
 
 pub(crate) fn randomkey(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    reply.bulk_or_null(reader.random_key());
+    reply.bulk_or_null(reader.random_key().as_deref());
     Ok(())
 }

@@ -10,7 +10,7 @@ use meridian_topology::{SLOT_COUNT, Slot};
 
 use crate::{
     family::{Outcome, integer},
-    keyspace::{Reader, StoredKey},
+    keyspace::{Reader, StoredKey, Visited},
 };
 
 /// The default COUNT: the number of keys to examine per call.
@@ -70,42 +70,48 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     {
         options.type_name = Some(b"ReJSON-RL");
     }
-    let (found, next) = scan_run(reader, cursor, last, &options)?;
+    let (found, next) = scan_run(reader, cursor, last, &options, |record| {
+        let type_name = options.with_type.then(|| super::key::type_name(&record, reply));
+        (record.into_name(), type_name)
+    })?;
     reply.array(2);
     reply.bulk(next.to_string().as_bytes());
     reply.array(found.len() * if options.with_type { 2 } else { 1 });
-    for record in found {
-        reply.bulk(record.key());
-        if options.with_type {
-            reply.bulk(super::key::type_name(record, reply).as_bytes());
+    for (name, type_name) in found {
+        reply.bulk(&name);
+        if let Some(type_name) = type_name {
+            reply.bulk(type_name.as_bytes());
         }
     }
     Ok(())
 }
 
-/// Scans from `cursor` up to the slot `last`. Returns the matching keys and the next cursor.
-pub(in crate::family) fn scan_run<'a>(
+/// Scans from `cursor` up to the slot `last`. Returns what `keep` makes of the matching keys, and the next cursor.
+pub(in crate::family) fn scan_run<'a, T>(
     reader: &Reader<'a>,
     cursor: u64,
     last: Slot,
     options: &KeyScanOptions<'_>,
-) -> Result<(Vec<&'a StoredKey>, u64), ReplyError> {
+    keep: impl Fn(Visited<'a>) -> T,
+) -> Result<(Vec<T>, u64), ReplyError> {
     let mut found = Vec::new();
     let mut looked_at = 0;
     let first = u16::try_from(cursor >> CURSOR_HASH_BITS).ok().and_then(Slot::new);
     let hash = cursor as u32;
-    let tables = first.map(|first| reader.tables_from(first));
-    for (slot, table) in tables.into_iter().flatten().take_while(|(slot, _)| *slot <= last) {
+    let slots = first.map(|first| reader.slots_from(first));
+    for keys in slots.into_iter().flatten().take_while(|keys| keys.slot <= last) {
+        let slot = keys.slot;
         let from = if Some(slot) == first { hash } else { 0 };
         let mut at = None;
-        for (hash, record) in table.iter_from(from) {
+        for record in keys.iter_from(from) {
+            let hash = record.hash();
             if looked_at >= options.count && at != Some(hash) {
                 return Ok((found, u64::from(slot.number()) << CURSOR_HASH_BITS | u64::from(hash)));
             }
             at = Some(hash);
             looked_at += 1;
-            if options.admit(reader, record)? && reader.is_visible(record) {
-                found.push(record);
+            if options.admit(reader, &record)? && reader.is_visible(&record) {
+                found.push(keep(record));
             }
         }
     }

@@ -12,7 +12,7 @@ use meridian_command::{
         Record, Records, RunHead, inner_batch, without_key,
     },
 };
-use meridian_topology::{Feature, Slot, slot_of};
+use meridian_topology::{Feature, slot_of};
 
 use super::{
     participant::answer,
@@ -221,10 +221,10 @@ fn selected<'a>(
         if selection.patterns.is_empty() {
             continue;
         }
-        for (_, record) in inner.tables_from(Slot::default()).flat_map(|(_, table)| table.iter()) {
+        for record in inner.all_keys() {
             if !selection.keys.contains(record.key()) && has_match(meter, selection, record.key())? {
                 meter.reserve(cost::ELEMENT_BYTES + record.key().len())?;
-                found.push((db_index, record));
+                found.extend(reader.stored(db_index, record.key()).map(|record| (db_index, record)));
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::{
         Outcome,
         generic::scan::{KeyScanOptions, scan_run},
     },
-    keyspace::{Reader, Writer},
+    keyspace::{KeyName, Reader, Visited, Writer},
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     transaction::{ProgramKeys, has_match},
 };
@@ -58,10 +58,10 @@ fn walk<'a>(
     reader: &Reader<'a>,
     cursor: u64,
     options: &KeyScanOptions<'_>,
-) -> Result<(Vec<&'a [u8]>, u64), ReplyError> {
+) -> Result<(Vec<KeyName<'a>>, u64), ReplyError> {
     let last = Slot::new(SLOT_COUNT - 1).ok_or(ReplyError::INTERNAL_MALFORMED)?;
-    let (found, next) = scan_run(reader, cursor, last, options)?;
-    Ok((found.into_iter().map(|record| record.key()).collect(), if next == 0 { END } else { next }))
+    let (found, next) = scan_run(reader, cursor, last, options, Visited::into_name)?;
+    Ok((found, if next == 0 { END } else { next }))
 }
 
 /// Appends this shard's names in a range, as `filter | end | count | name…`.
@@ -80,7 +80,7 @@ pub(super) fn fetch(reader: &Reader<'_>, filter: &[u8], range: ScanRange, out: &
     put_varint(out, names.len() as u64);
     for name in names {
         reader.meter().reserve(cost::ELEMENT_BYTES + name.len())?;
-        put_bytes(out, name);
+        put_bytes(out, &name);
     }
     Ok(())
 }
@@ -140,7 +140,7 @@ fn page(
     let reader = writer.reader();
     let (own, own_end) = walk(&reader, cursor, options)?;
     let mut found: BTreeSet<(u64, Vec<u8>)> =
-        own.into_iter().map(|key| (reader.cursor_of(key), key.to_vec())).collect();
+        own.into_iter().map(|key| (reader.cursor_of(&key), key.to_vec())).collect();
     let mut end = names.end.min(own_end);
     let mut last = None;
     for (seen, (at, key)) in names.found.range((cursor, Vec::new())..).enumerate() {

@@ -1,6 +1,7 @@
 //! Implements the writer's support for change records. Each method costs one branch while the database is not
 //! recorded.
 
+use crate::keyspace::SlotKeys;
 use std::sync::Arc;
 
 use meridian_command::{Args, EngineCommand};
@@ -221,9 +222,9 @@ impl Writer<'_> {
 
     /// Removes the keys of these slots from the numbered database, and returns their records.
     pub(crate) fn take_slots(&mut self, slots: &[SlotRange]) -> Vec<StoredKey> {
-        let tables = self.database.keyspace(self.db_index).into_iter().flat_map(Keyspace::tables);
-        let records = tables.filter(|(slot, _)| have_slot(slots, *slot)).flat_map(|(_, table)| table.iter());
-        let names: Vec<Box<[u8]>> = records.map(|(_, record)| record.key().into()).collect();
+        let all = self.database.keyspace(self.db_index).into_iter().flat_map(Keyspace::slots);
+        let records = all.filter(|keys| have_slot(slots, keys.slot)).flat_map(SlotKeys::iter);
+        let names: Vec<Box<[u8]>> = records.map(|record| record.key().into()).collect();
         names.iter().filter_map(|name| self.take(self.key(name))).collect()
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     effect::{Effect, KeyAt},
     family::Outcome,
     key_watch::{Block, KeySet, KeyWatch, Origin, Waiters},
-    keyspace::{KeyLocation, Placing},
+    keyspace::{KeyName, Placing, SlotKeys, Visited},
     slot_move::Change,
 };
 
@@ -161,13 +161,12 @@ impl KeySet for Contents<'_> {
 
     fn contains(&self, key: &[u8]) -> bool {
         tally::charge(Placing::price(key));
-        let KeyLocation { slot, hash } = self.placing.of(key);
-        let mut tables = self.keyspaces.iter().filter_map(|keyspace| keyspace.table(slot));
-        tables.any(|table| table.locate(hash, key).is_ok())
+        let place = self.placing.of(key);
+        self.keyspaces.iter().any(|keyspace| keyspace.get(place, key).is_some())
     }
 
-    fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let tables = self.keyspaces.iter().flat_map(|keyspace| keyspace.tables());
-        tables.flat_map(|(_, table)| table.iter()).map(|(_, record)| record.key())
+    fn keys(&self) -> impl Iterator<Item = KeyName<'_>> {
+        let slots = self.keyspaces.iter().flat_map(|keyspace| keyspace.slots());
+        slots.flat_map(SlotKeys::iter).map(Visited::into_name)
     }
 }

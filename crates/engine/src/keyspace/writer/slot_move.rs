@@ -91,12 +91,12 @@ impl Writer<'_> {
     /// Frees about `count` keys of these slots in the selected numbered database.
     fn free_runs(&mut self, runs: &[SlotRange], count: usize) -> usize {
         let mut places = Vec::new();
-        let tables = self.database.keyspace(self.db_index).into_iter().flat_map(Keyspace::tables);
-        for (slot, table) in tables.filter(|(slot, _)| have_slot(runs, *slot)) {
+        let slots = self.database.keyspace(self.db_index).into_iter().flat_map(Keyspace::slots);
+        for keys in slots.filter(|keys| have_slot(runs, keys.slot)) {
             if places.len() >= count {
                 break;
             }
-            let places_here = table.iter().map(|(hash, _)| KeyLocation { slot, hash });
+            let places_here = keys.iter().map(|record| KeyLocation { slot: keys.slot, hash: record.hash() });
             places.extend(places_here.take(count - places.len()));
         }
         places.dedup();

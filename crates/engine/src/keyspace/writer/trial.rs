@@ -301,8 +301,7 @@ impl Writer<'_> {
         let Some(trial) = &mut self.shared.trial else { return reclaim(self) };
         trial.redo.note_effects(self.shared.effects.take());
         trial.redo.note_reclaim(self.db_index, key.bytes);
-        let table = self.database.keyspace(self.db_index).and_then(|keyspace| keyspace.table(key.place.slot));
-        let records = table.into_iter().flat_map(|table| table.iter_equal(key.place.hash));
+        let records = self.database.stored_at(self.db_index, key.place);
         for bytes in records.map(|record| record.key().into()).collect::<Vec<Box<[u8]>>>() {
             trial.keep_copy(self.database, self.db_index, Key { bytes: &bytes, place: key.place });
         }

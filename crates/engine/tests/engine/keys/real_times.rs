@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use meridian_engine::{
-    Dialect, Engine, Plain, RdbFile, RdbItem, RealTime, RedisFeed, SectionResult,
+    Dialect, Plain, RdbFile, RdbItem, RealTime, RedisFeed, SectionResult,
     entry::{Builder, Header},
 };
 use meridian_topology::{DatabaseId, Feature, Format, SLOT_COUNT, Slot};
 
-use crate::support::{apply, call, entry, only_reply, read, restored, run, unframed, words};
+use crate::support::{Engine, apply, call, entry, only_reply, read, restored, run, unframed, words};
 
 pub(crate) const NOW_MS: u64 = 1_790_000_000_000;
 pub(crate) const HOUR_MS: u64 = 3_600_000;

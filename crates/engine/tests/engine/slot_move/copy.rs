@@ -14,8 +14,10 @@ fn with_large_keys() -> Engine {
         say(&mut engine, 1, &format!("HSET hash {}", list(|n| format!("field:{n:013} {n}"))));
         say(&mut engine, 1, &format!("SADD set {}", list(|n| format!("member:{n:013}"))));
         say(&mut engine, 1, &format!("RPUSH queue {}", list(|n| format!("job:{n:020}"))));
+        let add = |n| call(&words(&format!("XADD stream {n}-1 job {n:020}")));
+        apply(&mut engine, &entry(1, 5, SHOP, &(first + 1..=first + 1000).map(add).collect::<Vec<_>>()));
     }
-    (1..=MEMBERS).for_each(|n| drop(say(&mut engine, 1, &format!("XADD stream {n}-1 job {n:020}"))));
+    assert_eq!(say(&mut engine, 1, "XLEN stream"), format!(":{MEMBERS}\r\n"));
     say(&mut engine, 1, "XGROUP CREATE stream workers 0");
     engine
 }

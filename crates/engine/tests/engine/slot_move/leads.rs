@@ -1,11 +1,11 @@
 //! Moves between shards whose times have different leads.
 
-use meridian_engine::{Engine, SlotMoveOrder};
+use meridian_engine::SlotMoveOrder;
 
 use super::{SEED, Said, Shards, order, say};
 use crate::{
     keys::real_times::{DUE_MS, HOUR_MS, NOW_MS, correct, expiring_hashes},
-    support::run,
+    support::{Engine, run},
 };
 
 #[test]

@@ -6,16 +6,26 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_engine::{Engine, Restorer};
+use meridian_engine::{CacheUse, Engine, Restorer, is_checkpoint};
 use meridian_raft::SnapshotSource;
 use meridian_rt::{blocking, machine};
 
-use super::{ReplicatedState, ShardState};
+use super::{ReplicatedState, ShardState, checkpoints::first_space, spilling::ReplicaSpill};
 
 /// How many bytes of a snapshot are produced per acquisition of the lock.
-const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
+pub(super) const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 /// The buffers of a restore and of the entries that arrive meanwhile go back to the system after this many chunks.
 const CHUNKS_PER_TRIM: usize = 64;
+/// A restore that spills commits its keys when they take this many bytes, or earlier with a small cache.
+const RESTORED_BYTES_MAX: usize = 64 << 20;
+
+/// The tree of an engine that is being restored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RestoredTree {
+    None,
+    New,
+    OfCheckpoint,
+}
 
 impl ShardState {
     /// Identifies the engine; `None` while it is discarded. A result from the engine counts only if this has not changed meanwhile.
@@ -23,10 +33,16 @@ impl ShardState {
         Some(self.generation.load(Ordering::Acquire)).filter(|generation| generation.is_multiple_of(2))
     }
 
-    pub(super) fn snapshot_source(&self) -> impl SnapshotSource + use<> {
+    pub(super) fn snapshot_source(&self) -> Box<dyn SnapshotSource> {
         let engine = &mut self.engine.write().engine;
-        engine.begin_snapshot();
-        EngineSnapshotSource {
+        self.checkpoint_source(engine).unwrap_or_else(|| {
+            engine.begin_snapshot();
+            Box::new(EngineSnapshotSource(self.engine_handle()))
+        })
+    }
+
+    pub(super) fn engine_handle(&self) -> EngineHandle {
+        EngineHandle {
             state: self.this.upgrade().expect("a method of it runs"),
             generation: self.generation(),
         }
@@ -36,6 +52,10 @@ impl ShardState {
     pub(crate) fn release(&self) {
         self.discard_engine();
         self.memory.clear();
+        if let Some(spill) = self.spill.get() {
+            spill.files.end();
+            spill.cache.remove(self.shard);
+        }
     }
 
     /// Frees the engine. Reads are refused from then on.
@@ -45,6 +65,7 @@ impl ShardState {
             let mut state = self.engine.write();
             engine.succeed(&state.engine);
             self.generation.fetch_or(1, Ordering::AcqRel);
+            self.spill.get().inspect(|spill| spill.has_tree.store(false, Ordering::Release));
             self.indexes.wake(state.engine.indexed_databases());
             mem::replace(&mut *state, ReplicatedState { engine, applied: 0, is_discarded: true })
         };
@@ -55,20 +76,72 @@ impl ShardState {
         machine::trim_memory();
     }
 
-    pub(super) fn replace_engine(
-        &self,
-        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
-    ) -> io::Result<()> {
-        self.discard_engine();
-        let corrupt = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+    /// Builds an engine from the newest snapshot. It spills while it reads an ordinary one that the cache cannot hold.
+    fn restore_engine(&self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<Engine> {
+        let spill = self.spill.get();
+        let corrupt = |error| {
+            spill
+                .and_then(|spill| spill.files.failure())
+                .unwrap_or_else(|| io::Error::new(io::ErrorKind::InvalidData, error))
+        };
         let mut restorer = Restorer::new(self.hash_seed);
+        let mut tree = RestoredTree::None;
         for (number, chunk) in (1_usize..).zip(chunks) {
-            restorer.feed(&chunk?).map_err(corrupt)?;
+            let chunk = chunk?;
+            match spill {
+                Some(spill) if number == 1 && is_checkpoint(&chunk) => {
+                    restorer.spill_to(spill.files.resume()?);
+                    tree = RestoredTree::OfCheckpoint;
+                }
+                Some(spill) if number == 1 => spill.files.discard()?,
+                _ => {}
+            }
+            restorer.feed(&chunk).map_err(corrupt)?;
+            if let Some(spill) =
+                spill.filter(|spill| tree != RestoredTree::OfCheckpoint && spill.cache.allows_spilling())
+            {
+                self.spill_restored(spill, &mut restorer, &mut tree)?;
+            }
             if number.is_multiple_of(CHUNKS_PER_TRIM) {
                 machine::trim_memory();
             }
         }
-        let mut engine = restorer.finish().map_err(corrupt)?;
+        let engine = restorer.finish().map_err(corrupt)?;
+        if let Some(spill) = spill
+            && tree == RestoredTree::OfCheckpoint
+        {
+            spill.files.adopt(engine.spaces())?;
+        }
+        Ok(engine)
+    }
+
+    /// Moves the keys that were restored so far into a new tree, if the cache has no room for them.
+    fn spill_restored(
+        &self,
+        spill: &ReplicaSpill,
+        restorer: &mut Restorer,
+        tree: &mut RestoredTree,
+    ) -> io::Result<()> {
+        let resident = restorer.new_bytes();
+        let is_full = spill.cache.update(self.shard, CacheUse { resident, ..CacheUse::default() }).is_full;
+        // A commit for every chunk would leave the tree nothing but small runs.
+        let is_worth_a_commit = resident > spill.cache.dirty_bytes_max().min(RESTORED_BYTES_MAX);
+        if !is_worth_a_commit || !is_full && *tree == RestoredTree::None {
+            return Ok(());
+        }
+        if mem::replace(tree, RestoredTree::New) == RestoredTree::None {
+            restorer.spill_to(spill.files.create()?);
+        }
+        restorer.write_rows(first_space(), &mut |rows| spill.files.commit(rows))
+    }
+
+    pub(super) fn replace_engine(
+        &self,
+        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
+    ) -> io::Result<()> {
+        let _turn = self.spill.get().map(|spill| spill.turn.lock());
+        self.discard_engine();
+        let mut engine = self.restore_engine(chunks)?;
         engine.take_over_scripts(Arc::clone(self.scripts.running()));
         engine.on_long(blocking::leave_worker);
         let next_due = engine.next_due_ms();
@@ -78,6 +151,7 @@ impl ShardState {
             let index = engine.index();
             engine.succeed(&state.engine);
             self.generation.fetch_add(1, Ordering::AcqRel);
+            self.spill.get().inspect(|spill| spill.has_tree.store(engine.is_spilled(), Ordering::Release));
             self.indexes.wake(engine.indexed_databases());
             self.note_memory(&engine);
             self.durability.set(engine.durability());
@@ -102,39 +176,47 @@ impl ShardState {
     }
 }
 
-/// Reads the state as of the start of the snapshot; the engine isolates it from later writes.
-struct EngineSnapshotSource {
-    state: Arc<ShardState>,
+/// The engine of which a snapshot is being written.
+pub(super) struct EngineHandle {
+    pub(super) state: Arc<ShardState>,
     generation: Option<u64>,
 }
 
-impl EngineSnapshotSource {
-    /// Runs `act` on the engine, unless that is another than at the start.
-    fn with_engine<R>(&self, act: impl FnOnce(&mut Engine) -> R) -> Option<R> {
+impl EngineHandle {
+    /// Runs `act` on the engine, unless that is another than at the start, or may be half changed.
+    pub(super) fn with<R>(&self, act: impl FnOnce(&mut Engine) -> R) -> Option<R> {
         let engine = &mut self.state.engine.write().engine;
-        (self.generation.is_some() && self.generation == self.state.generation()).then(|| act(engine))
+        let is_same = self.generation.is_some() && self.generation == self.state.generation();
+        (is_same && !self.state.engine.is_broken() && !engine.is_unreadable()).then(|| act(engine))
     }
-}
 
-impl SnapshotSource for EngineSnapshotSource {
-    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
-        let chunk = self.with_engine(|engine| engine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES));
-        let chunk = chunk.ok_or(io::ErrorKind::Interrupted)?;
+    /// Takes the snapshot's next chunk with `take`.
+    pub(super) fn next_chunk<T>(&self, take: impl FnOnce(&mut Engine) -> Option<T>) -> io::Result<Option<T>> {
+        let chunk = self.with(take).ok_or(io::ErrorKind::Interrupted)?;
         // Once the snapshot is complete, a restart no longer replays the entries before it.
         if let (None, Some(spooler)) = (&chunk, self.state.spooler()) {
             spooler.sync();
         }
         Ok(chunk)
     }
+}
+
+/// Reads the state as of the start of the snapshot; the engine isolates it from later writes.
+struct EngineSnapshotSource(EngineHandle);
+
+impl SnapshotSource for EngineSnapshotSource {
+    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
+        self.0.next_chunk(|engine| engine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES))
+    }
 
     fn owners(&mut self) -> Vec<meridian_topology::OwnedBytes> {
-        self.with_engine(Engine::snapshot_chunk_owners).unwrap_or_default()
+        self.0.with(Engine::snapshot_chunk_owners).unwrap_or_default()
     }
 }
 
 impl Drop for EngineSnapshotSource {
     fn drop(&mut self) {
-        self.with_engine(Engine::abandon_snapshot);
+        self.0.with(Engine::abandon_snapshot);
     }
 }
 

@@ -1,16 +1,19 @@
-//! Two more replicas of a shard, which differ from the leader in all that is not replicated. Each has a thread of its own, because
+//! Two more replicas of a shard, which differ from the leader in all that is not replicated. The leader never spills, and they do.
+//! Each has a thread of its own, because
 //! the state of Lua belongs to the thread.
 
 use std::{collections::BTreeSet, sync::mpsc, thread};
 
 use bytes::Bytes;
 use meridian_command::Protocol;
-use meridian_engine::{Applied, ChangeBatch, Effect, Engine, LateReply, Restorer, SectionResult};
+use meridian_engine::{Applied, ChangeBatch, Effect, EmptyCache, Engine, LateReply, Restorer, SectionResult};
 use meridian_topology::DatabaseId;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
-    HASH_SEED, engine,
+    HASH_SEED,
+    cache::BusyCache,
+    engine,
     log::{record, texts},
 };
 use crate::random::KEYS;
@@ -70,10 +73,10 @@ fn restore(chunks: &[Vec<u8>]) -> Engine {
 /// How a twin differs from the leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
-    /// It records changes, and restarts from its snapshot after every 1 to 5 entries.
+    /// It records changes, and restarts from its snapshot after every 1 to 5 entries. Its cache drops every key after each.
     Restored,
     /// It serves reads and scripts between entries, keeps copies open, collects effects and records changes only at times, and
-    /// now and then restores a snapshot that was written while it went on.
+    /// now and then restores a snapshot that was written while it went on. It has a [`BusyCache`].
     Busy,
 }
 
@@ -87,6 +90,8 @@ struct Replica {
     left: u32,
     /// A snapshot that is being written by a copy of this replica.
     writing: Option<Writing>,
+    empty_cache: EmptyCache,
+    busy_cache: BusyCache,
 }
 
 struct Writing {
@@ -112,8 +117,12 @@ impl Replica {
             (Kind::Restored, _) => self.left -= 1,
             (Kind::Busy, _) => {
                 self.write_snapshot(index, entry, &outcome);
+                self.busy_cache.step(&mut self.engine, &mut self.random, index, entry);
                 self.serve();
             }
+        }
+        if let Kind::Restored = self.kind {
+            self.empty_cache.drop_keys(&mut self.engine);
         }
         outcome
     }
@@ -196,6 +205,8 @@ impl Twin {
                 is_recording: true,
                 left: 0,
                 writing: None,
+                empty_cache: EmptyCache::default(),
+                busy_cache: BusyCache::default(),
             };
             replica.engine.record_changes(DatabaseId::DEFAULT, true);
             for job in received.into_iter() {

@@ -1,0 +1,124 @@
+//! The entry points of a replica that keeps its keys in a tree. None of them changes the replicated state.
+
+use std::{collections::BTreeMap, io, sync::Arc};
+
+use meridian_topology::{DatabaseId, Rows};
+
+use super::Engine;
+use crate::{
+    entry::Entry,
+    keyspace::CacheUse,
+    lazy_free::LazyFree,
+    local::Local,
+    snapshot::Walk,
+    spill::{self, Checkpoint, CheckpointChunk, Commit, Fetch, FetchedRows, View},
+};
+
+impl Engine {
+    /// Whether this replica has a tree.
+    #[inline]
+    pub fn is_spilled(&self) -> bool {
+        self.store.is_spilled()
+    }
+
+    /// Gives a replica without a tree an empty one. The next checkpoint writes the keys into it.
+    pub fn spill_to(&mut self, rows: Arc<dyn Rows>) {
+        self.store.spill_to(View::new(rows));
+    }
+
+    /// The memory of the keys. Takes constant time.
+    pub fn cache_use(&self) -> CacheUse {
+        self.store.cache_use()
+    }
+
+    /// Bytes of the resident keys of the databases that may leave memory. Visits all databases.
+    pub fn spillable_bytes(&self) -> usize {
+        self.store.spillable_bytes()
+    }
+
+    /// The spaces that hold keys, each with its counted bytes. Visits all databases.
+    pub fn spaces(&self) -> BTreeMap<u64, u64> {
+        self.store.spaces().map(|(space, _, bytes, _)| (space, bytes as u64)).collect()
+    }
+
+    /// Whether [`Engine::trim_cache`] has work.
+    pub fn needs_trim(&self, bytes_max: usize) -> bool {
+        self.store.needs_trim(bytes_max)
+    }
+
+    /// Admits the loans, drops idle clean keys while more than `bytes_max` are resident, and loads those of databases with an
+    /// eviction policy. Looks at about `looks_max` keys at most.
+    pub fn trim_cache(&mut self, bytes_max: usize, looks_max: usize, now_ms: u64) -> LazyFree {
+        let now_ms = now_ms.max(self.time_ms);
+        // After a failed read, the next entry stops the replica.
+        spill::unless_unreadable(|| self.store.trim_cache(bytes_max, looks_max, now_ms));
+        self.store.shared.lazy_free.take()
+    }
+
+    /// The rows that the declared keys of these commands may need; `None` if there are none.
+    pub fn plan_fetch(&self, database: DatabaseId, commands: &[u8]) -> Option<Fetch> {
+        Fetch::plan(&self.store, [(database, commands)].into_iter())
+    }
+
+    /// Like [`Engine::plan_fetch`], for the commands of an entry.
+    pub fn plan_fetch_for_entry(&self, entry: &[u8]) -> Option<Fetch> {
+        let entry = Entry::parse(entry).ok()?;
+        let mut sections = entry.sections();
+        let sections = std::iter::from_fn(|| sections.next().ok().flatten());
+        Fetch::plan(&self.store, sections.map(|(head, commands)| (head.database, commands)))
+    }
+
+    /// Takes fetched rows as loans, unless their view has been replaced, or their locations have been loaded or changed.
+    pub fn lend(&self, fetched: FetchedRows) {
+        fetched.lend(&self.store);
+    }
+
+    /// Begins a checkpoint of the current state, and abandons any that is in progress. `None` without a tree.
+    ///
+    /// New spaces get numbers from `first_space` on, which this tree must never have had. The caller [adds](Checkpoint::add)
+    /// every chunk, makes the file durable, commits the [last rows](Checkpoint::last_rows), and then finishes or abandons it.
+    pub fn begin_checkpoint(&mut self, first_space: u64) -> Option<Checkpoint> {
+        self.store.view()?;
+        self.store.begin_snapshot();
+        let walk =
+            Walk::begin(self.time_ms, self.index, &self.store.databases, &self.store.shared, &self.sessions);
+        let walk = walk.in_pieces().into_checkpoint(Local::of(&self.store));
+        Checkpoint::begin(&mut self.store, first_space, walk)
+    }
+
+    /// The next chunk of the checkpoint, of about `budget` bytes; `None` after the last. Entries may be applied between chunks.
+    pub fn checkpoint_chunk(&mut self, budget: usize) -> Option<CheckpointChunk> {
+        Checkpoint::next_chunk(&mut self.store, budget)
+    }
+
+    /// Switches to the view of the checkpoint's last commit. The keys that have not changed since it began are clean.
+    pub fn finish_checkpoint(&mut self, checkpoint: Checkpoint, rows: Arc<dyn Rows>) -> LazyFree {
+        checkpoint.finish(&mut self.store, rows);
+        self.store.shared.lazy_free.take()
+    }
+
+    /// Abandons the checkpoint in progress, whose last commit must not have taken effect.
+    pub fn abandon_checkpoint(&mut self) {
+        Checkpoint::abandon(&mut self.store);
+    }
+
+    /// Makes a whole checkpoint without a file, so the tree must be one that no file names.
+    ///
+    /// # Errors
+    /// If the replica has no tree, or that fails.
+    pub fn write_rows(&mut self, first_space: u64, commit: &mut Commit<'_>) -> io::Result<()> {
+        spill::write_rows(&mut self.store, first_space, commit)
+    }
+
+    /// Whether a read of the tree has failed. The state may be half changed then, and nothing of it must be shown or stored.
+    #[inline]
+    pub fn is_unreadable(&self) -> bool {
+        self.store.view().is_some_and(View::has_failed)
+    }
+
+    /// The outcome of [`spill::unless_unreadable`], unless any read has failed so far.
+    #[inline]
+    pub(super) fn if_readable<R>(&self, outcome: Option<R>) -> Option<R> {
+        if self.is_unreadable() { None } else { outcome }
+    }
+}

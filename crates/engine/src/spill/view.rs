@@ -1,0 +1,155 @@
+//! Reads keys from a view of the tree, and turns a failed read into the end of the engine.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    panic::{self, AssertUnwindSafe},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+};
+
+use meridian_topology::{RowKey, RowRange, Rows};
+
+use super::row::{self, KeyRow};
+use crate::{
+    budget::tally,
+    keyspace::{KeyLocation, StoredKey},
+    snapshot::{Input, decode_record},
+};
+
+/// The keys at a location, as a view has them.
+#[derive(Debug, Default)]
+pub(crate) struct Loan {
+    pub(crate) records: Vec<StoredKey>,
+    /// The size with which they count.
+    pub(crate) bytes: usize,
+}
+
+/// A view of a replica's tree. Clones are the same view.
+#[derive(Clone, Debug)]
+pub(crate) struct View(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    rows: Arc<dyn Rows>,
+    ledger: Arc<Ledger>,
+}
+
+/// What the readers of all views of one engine have left behind.
+#[derive(Debug, Default)]
+struct Ledger {
+    has_failed: AtomicBool,
+    loan_bytes: AtomicUsize,
+    /// The databases that have loans.
+    borrowers: Mutex<BTreeSet<u32>>,
+}
+
+/// The payload with which a failed read unwinds.
+struct Unreadable;
+
+/// Runs `work`. Returns `None` if it has needed a row that cannot be read.
+#[inline]
+pub(crate) fn unless_unreadable<R>(work: impl FnOnce() -> R) -> Option<R> {
+    // Whatever is left half changed is never shown: the view has failed for good.
+    match panic::catch_unwind(AssertUnwindSafe(work)) {
+        Ok(outcome) => Some(outcome),
+        Err(payload) if payload.is::<Unreadable>() => None,
+        Err(payload) => panic::resume_unwind(payload),
+    }
+}
+
+impl View {
+    pub(crate) fn new(rows: Arc<dyn Rows>) -> View {
+        View(Arc::new(Inner { rows, ledger: Arc::default() }))
+    }
+
+    /// A later view for the same engine.
+    pub(crate) fn followed_by(&self, rows: Arc<dyn Rows>) -> View {
+        View(Arc::new(Inner { rows, ledger: Arc::clone(&self.0.ledger) }))
+    }
+
+    pub(crate) fn is(&self, other: &View) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub(crate) fn rows(&self) -> &Arc<dyn Rows> {
+        &self.0.rows
+    }
+
+    /// Whether any read of this engine has failed.
+    #[inline]
+    pub(crate) fn has_failed(&self) -> bool {
+        self.0.ledger.has_failed.load(Ordering::Acquire)
+    }
+
+    /// The result of a read. Unwinds to [`unless_unreadable`] if that has failed.
+    pub(crate) fn must<T>(&self, read: io::Result<T>) -> T {
+        read.unwrap_or_else(|error| {
+            self.0.ledger.has_failed.store(true, Ordering::Release);
+            self.0.rows.report(&error);
+            panic::resume_unwind(Box::new(Unreadable))
+        })
+    }
+
+    /// Fails like a read, because the tree has fewer keys than it has counted.
+    pub(crate) fn lacks_rows(&self) {
+        self.must(Err(row::damaged()))
+    }
+
+    /// The keys at a location.
+    pub(crate) fn load(&self, space: u64, place: KeyLocation) -> Loan {
+        let key = row::key_of(space, place);
+        let value = self.must(self.0.rows.get(&key));
+        value.map(|value| self.decode(&key, &value)).unwrap_or_default()
+    }
+
+    /// The wanted locations of one slot from a hash on, with their keys.
+    pub(crate) fn load_from(
+        &self,
+        space: u64,
+        from: KeyLocation,
+        is_wanted: impl Fn(KeyLocation) -> bool,
+    ) -> impl Iterator<Item = (KeyLocation, Loan)> {
+        self.0.rows.range(&row::key_of(space, from), RowRange::Slot).filter_map(move |found| {
+            let (key, value) = self.must(found);
+            let place = KeyLocation { hash: key.hash, ..from };
+            is_wanted(place).then(|| (place, self.decode(&key, &value)))
+        })
+    }
+
+    fn decode(&self, key: &RowKey, value: &[u8]) -> Loan {
+        let decode = || -> io::Result<Loan> {
+            let row = KeyRow::decode(value)?;
+            let encoded = row.records(key, &*self.0.rows)?;
+            let mut input = Input::new(&encoded);
+            let mut records = Vec::with_capacity(row.heads.len());
+            for head in &row.heads {
+                let mut record = decode_record(&mut input).map_err(|_| row::damaged())?;
+                record.set_hash(key.hash);
+                record.set_used(head.used);
+                records.push(record);
+            }
+            Ok(Loan { records, bytes: row.bytes() as usize })
+        };
+        self.must(tally::aside(decode).0)
+    }
+
+    /// Counts a new loan of a database.
+    pub(crate) fn note_loan(&self, database: u32, bytes: usize) {
+        self.0.ledger.loan_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.0.ledger.borrowers.lock().unwrap_or_else(PoisonError::into_inner).insert(database);
+    }
+
+    /// Bytes of the loans since the last [`View::take_borrowers`].
+    pub(crate) fn loan_bytes(&self) -> usize {
+        self.0.ledger.loan_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The databases that have had loans since the last call. No reader may be running.
+    pub(crate) fn take_borrowers(&self) -> BTreeSet<u32> {
+        self.0.ledger.loan_bytes.store(0, Ordering::Relaxed);
+        std::mem::take(&mut self.0.ledger.borrowers.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
