@@ -121,7 +121,7 @@ pub struct NodeLoad {
     pub clients: Option<f64>,
     /// The data of all its replicas.
     pub data_bytes: Option<u64>,
-    /// `maxmemory`, or else the machine's memory.
+    /// The most data that it may hold: `maxdata`, or else `maxmemory`, or else what its machine has room for.
     pub memory_limit_bytes: Option<u64>,
     /// The stages of the writes of the shards that it leads; null if there were none.
     pub write_ms: Option<WriteStages>,
@@ -262,8 +262,11 @@ impl ClusterClient {
                 up: answer.is_some(),
                 commands_per_second: answer.map(|_| rates.commands_per_second),
                 clients: answer.map(|_| rates.clients),
-                data_bytes: answer.map(|answer| answer.data_bytes),
-                memory_limit_bytes: answer.map(|answer| answer.memory_limit_bytes),
+                data_bytes: answer
+                    .map(|answer| answer.data_bytes + answer.cache.map_or(0, |cache| cache.spillable_bytes)),
+                memory_limit_bytes: answer.map(|answer| {
+                    answer.cache.map_or(answer.memory_limit_bytes, |cache| cache.data_limit_bytes())
+                }),
                 write_ms: own().find_map(|sample| WriteStages::of(sample.node.as_ref()?)),
             }
         };

@@ -8,10 +8,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use meridian_rt::clock::Instant;
 use meridian_topology::{
-    NodeCapacity, NodeId, SIZED_SLOTS, SLOT_COUNT, ShardId, Slot, SlotMap, SlotRange, have_slot,
+    Database, Limits, NodeCapacity, NodeId, SIZED_SLOTS, SLOT_COUNT, ShardId, Slot, SlotMap, SlotRange,
+    have_slot, units::size,
 };
 
-use crate::ClusterClient;
+use crate::{AdminError, ClusterClient};
 
 /// Data is admitted up to the first share of a node's memory, and stopped at the second, in percent.
 const ADMITTED_PERCENT: u64 = 95;
@@ -90,7 +91,8 @@ impl Footprint {
 pub struct NodeMemory {
     /// The data of all its replicas.
     pub used: u64,
-    /// Its `maxmemory`, or else the machine's memory.
+    /// Its `maxdata`, or else `maxmemory`, or else the machine's memory. For a database that evicts, both figures may be those
+    /// of the data that must be in memory.
     pub limit: u64,
 }
 
@@ -160,11 +162,52 @@ impl WriteCredit {
 }
 
 impl ClusterClient {
-    /// The bytes of a node's data, and its capacity. `None` if it does not report them within three seconds.
+    /// The room of a node for the keys of a database with these limits, or of any, and the node's capacity. `None` if it does not
+    /// report them within three seconds.
     #[meridian_rt::boxed]
-    pub async fn node_memory(&self, node: NodeId) -> Option<(NodeMemory, NodeCapacity)> {
+    pub async fn node_memory(
+        &self,
+        node: NodeId,
+        limits: Option<&Limits>,
+    ) -> Option<(NodeMemory, NodeCapacity)> {
         let status = self.node_client(Some(node)).ok()?.status(STATUS_TIMEOUT).await.ok()?;
         let capacity = status.capacity?.parsed().1;
-        Some((NodeMemory { used: status.data_bytes, limit: capacity.memory_bytes }, capacity))
+        let all = NodeMemory { used: status.data_bytes, limit: capacity.memory_bytes };
+        let cache = status.cache.unwrap_or_default();
+        let has_policy = cache.settings.is_some_and(|settings| settings.has_policy);
+        let stays =
+            limits.is_some_and(|limits| limits.evicts() || has_policy && limits.nominal_memory_bytes() == 0);
+        let pinned = NodeMemory {
+            used: all.used.saturating_sub(cache.spillable_bytes),
+            limit: cache.memory_limit_bytes,
+        };
+        let is_tighter = stays && pinned.limit > 0 && pinned.room() < all.room();
+        Some((if is_tighter { pinned } else { all }, capacity))
+    }
+
+    /// Checks that a database with `bytes` of data can get an eviction policy, with which it stays in memory.
+    ///
+    /// # Errors
+    /// [`AdminError::Invalid`] if the memory of a node that answers lacks the room.
+    pub(crate) async fn admit_eviction(&self, database: &Database, bytes: u64) -> Result<(), AdminError> {
+        let map = self.map().await?;
+        let mut held: BTreeMap<NodeId, u64> = BTreeMap::new();
+        for (shard, bytes) in Footprint::even(bytes).on(&database.slots) {
+            for node in map.shards.get(&shard).iter().flat_map(|info| info.replicas.keys()) {
+                *held.entry(*node).or_default() += bytes;
+            }
+        }
+        for (node, bytes) in held {
+            let Ok(status) = self.node_client(Some(node))?.status(STATUS_TIMEOUT).await else { continue };
+            let cache = status.cache.unwrap_or_default();
+            let needed = status.data_bytes.saturating_sub(cache.spillable_bytes.saturating_sub(bytes));
+            if cache.spillable_bytes > 0 && needed > cache.memory_limit_bytes {
+                let [needed, limit] = [needed, cache.memory_limit_bytes].map(size);
+                return Err(AdminError::Invalid(format!(
+                    "a database that evicts stays in memory, and node {node} would need {needed} of its {limit}: delete keys first, or raise maxmemory"
+                )));
+            }
+        }
+        Ok(())
     }
 }

@@ -82,8 +82,15 @@ impl ClusterClient {
         patch: &DatabasePatch,
     ) -> Result<AlterOutcome, AdminError> {
         for _ in 0..DatabaseChange::ATTEMPTS {
-            let ListedDatabase { id, database, .. } = self.database(name).await?;
-            let Some(change) = patch.alteration(id, &database)? else { return Ok(AlterOutcome::Unchanged) };
+            let listed = self.database(name).await?;
+            let database = &listed.database;
+            let Some(change) = patch.alteration(listed.id, database)? else {
+                return Ok(AlterOutcome::Unchanged);
+            };
+            let is_policy = |name: &String| !["", "noeviction"].contains(&name.as_str());
+            if !database.limits.evicts() && patch.limits.eviction.as_ref().is_some_and(is_policy) {
+                self.admit_eviction(database, listed.estimated_size().memory_bytes).await?;
+            }
             match self.change_database(change).await {
                 Err(AdminError::Conflict) => {}
                 changed => return changed.map(|unconfirmed| AlterOutcome::Changed { unconfirmed }),

@@ -18,7 +18,8 @@ use strum::VariantArray as _;
 use crate::{AdminError, ClusterClient, activity::Inspection, client::SEED_TIMEOUT};
 
 /// The settings of `CONFIG SET` that are listed too. The data shards hold them.
-const OF_SHARDS: [&str; 2] = [MAXMEMORY, "maxmemory-policy"];
+const OF_SHARDS: [&str; 3] = [MAXMEMORY, MAXDATA, "maxmemory-policy"];
+const MAXDATA: &str = "maxdata";
 const MAXMEMORY: &str = "maxmemory";
 /// The value that removes a setting.
 const DEFAULT: &str = "default";
@@ -147,11 +148,15 @@ impl ClusterClient {
         let Some(setting) = ClusterSetting::named(name) else {
             let mut values = Settings::default();
             if let Some(text) = value {
-                let bytes = if name == MAXMEMORY { text.parse::<ByteSize>().ok() } else { None };
+                let bytes =
+                    if [MAXMEMORY, MAXDATA].contains(&name) { text.parse::<ByteSize>().ok() } else { None };
                 let text = bytes.map_or_else(|| text.to_owned(), |bytes| bytes.0.to_string());
                 of_shards(name).set(&mut values, text.as_bytes()).map_err(wrong)?;
             }
-            self.check_memory_limit(map, values.maxmemory.unsigned_abs()).await.map_err(wrong)?;
+            if name == MAXDATA {
+                map.format.require(Feature::Spilling)?;
+            }
+            self.check_limits(map, name, &values).await.map_err(wrong)?;
             return Ok(SettingChange::OnShards { name, value: of_shards(name).text(&values) });
         };
         if setting == ClusterSetting::QuorumReads {
@@ -171,21 +176,45 @@ impl ClusterClient {
         Ok(SettingChange::InMap(Box::new(DatabaseChange::Setting { name: name.to_owned(), value })))
     }
 
-    /// Refuses a limit that looks like a slip, since it would evict most keys or stop all writes.
-    async fn check_memory_limit(&self, map: Arc<ClusterMap>, bytes: u64) -> Result<(), String> {
-        if bytes == 0 {
-            return Ok(());
-        } else if bytes < MAXMEMORY_BYTES_MIN {
+    /// Refuses a limit or a policy that looks like a slip, since it would evict most keys or stop all writes. Only the setting
+    /// that changes differs from its default in `values`.
+    async fn check_limits(&self, map: Arc<ClusterMap>, name: &str, values: &Settings) -> Result<(), String> {
+        let bytes = values.maxmemory.max(values.maxdata).unsigned_abs();
+        if (1..MAXMEMORY_BYTES_MIN).contains(&bytes) {
             return Err("write at least 1MB, with a unit, or 0 for no limit".to_owned());
+        } else if bytes == 0 && values.eviction().is_none() && name != MAXDATA {
+            return Ok(());
         }
         let answers = self.inspect(map, InspectRequest::default()).await.answers;
-        answers.values().find(|answer| answer.data_bytes / 2 > bytes).map_or(Ok(()), |answer| {
-            let data = size(answer.data_bytes);
-            Err(format!(
-                "node {} has {data} of data, over twice as much. CONFIG SET does not refuse that",
-                answer.node
-            ))
-        })
+        // A follower may not have applied it yet.
+        if values.maxdata > 0 && !answers.values().any(|answer| answer.has_maxmemory) {
+            return Err("set maxmemory first".to_owned());
+        }
+        for answer in answers.values() {
+            let node = answer.node;
+            let spillable = answer.cache.map_or(0, |cache| cache.spillable_bytes);
+            let has_maxdata =
+                answer.cache.and_then(|cache| cache.settings).is_some_and(|limits| limits.maxdata > 0);
+            let all = answer.data_bytes.saturating_add(spillable);
+            let counted = if values.maxmemory > 0 && has_maxdata { answer.data_bytes } else { all };
+            if bytes > 0 && counted / 2 > bytes {
+                let data = size(counted);
+                return Err(format!(
+                    "node {node} has {data} of data, over twice as much. CONFIG SET does not refuse that"
+                ));
+            } else if bytes == 0 && spillable > 0 && all > answer.memory_limit_bytes {
+                let [data, memory] = [all, answer.memory_limit_bytes].map(size);
+                if name == MAXDATA {
+                    return Err(format!(
+                        "without it all data counts against maxmemory, and node {node} has {data} for {memory}"
+                    ));
+                }
+                return Err(format!(
+                    "keys that may be evicted stay in memory, and node {node} has {data} of data for {memory} of it. Give the cache a database of its own, with `meridian db create --eviction`"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Has the nodes that answer try a value. A webhook is tried only by the one that would send the findings.

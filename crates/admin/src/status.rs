@@ -1,10 +1,12 @@
 //! The status of a cluster, gathered from its nodes. It needs no meta leader.
 
 mod backups;
+mod cache;
 mod migrations;
 mod model;
 
 pub use backups::{BackupProblem, BackupStatus, DatabaseBackups, RunningBackup, ScheduleSummary};
+pub use cache::NodeData;
 pub use migrations::MigrationSummary;
 pub use model::{
     BlockerSummary, CertificateExpiry, ClusterStatus, CrossSlotCount, NodeSummary, ReplicaHealth,

@@ -106,8 +106,8 @@ pub enum BackupError {
     Overtaken { database: String },
     /// The restored keys would leave a node too little of its memory. Both sizes are in bytes.
     #[error(
-        "with the keys of \"{database}\" node {node} needs about {needed} bytes, but its memory or `maxmemory` is {limit}, of which \
-         a restore leaves a twentieth free: raise `maxmemory` with CONFIG SET, or add nodes"
+        "with the keys of \"{database}\" node {node} needs about {needed} bytes, but its memory, `maxdata` or `maxmemory` is {limit}, of which \
+         a restore leaves a twentieth free: raise `maxdata` or `maxmemory` with CONFIG SET, or add nodes"
     )]
     NodeTooSmall { database: String, node: NodeId, needed: u64, limit: u64 },
     /// An administrative call failed.

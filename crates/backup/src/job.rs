@@ -113,7 +113,9 @@ impl SnapshotSource for BackupCluster {
         {
             return Err(BackupError::Shard(format!("shard {shard} is down")));
         }
-        let retained_bytes_max = RETAINED_BYTES_MAX.max(listed.estimated_size().memory_bytes / 4);
+        // The data may exceed the memory.
+        let share = (listed.estimated_size().memory_bytes / 4).min(meridian_rt::machine::memory_bytes() / 6);
+        let retained_bytes_max = RETAINED_BYTES_MAX.max(share);
         let options = ExportOptions { only: None, retained_bytes_max };
         // A shard begins to record a moment after the map asks for it, and an earlier copy would be no base.
         let mut retry = Retry::times(RECORDING_BACKOFF, RECORDING_ATTEMPTS - 1);

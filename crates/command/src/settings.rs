@@ -47,7 +47,9 @@ pub struct Settings {
     /// Maximum elements of a list whose encoding is reported as `listpack`. A negative value selects a size class in
     /// bytes instead.
     pub list_max_listpack_size: i64,
-    /// Maximum bytes of data on a node; 0 means no limit.
+    /// Maximum bytes of data on a node, in memory and on disk together. See [`Settings::data_limit`].
+    pub maxdata: i64,
+    /// Maximum bytes of data on a node, or with `maxdata` of the data that cannot leave memory; 0 means no limit.
     pub maxmemory: i64,
     /// The eviction policy, as an index into [`eviction::WORDS`].
     pub maxmemory_policy: i64,
@@ -128,6 +130,7 @@ impl Default for Settings {
             lfu_log_factor: 10,
             list_compress_depth: 0,
             list_max_listpack_size: -2,
+            maxdata: 0,
             maxmemory: 0,
             maxmemory_policy: eviction::NONE,
             maxmemory_samples: 5,
@@ -149,6 +152,12 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// The value of `maxdata` in bytes, if that is set together with `maxmemory`, without which it has no effect.
+    #[inline]
+    pub fn data_limit(&self) -> Option<u64> {
+        (self.maxdata > 0 && self.maxmemory > 0).then_some(self.maxdata.cast_unsigned())
+    }
+
     /// The eviction policy; `None` for `noeviction`.
     pub fn eviction(&self) -> Option<Policy> {
         Policy::of(self.maxmemory_policy)
@@ -268,9 +277,18 @@ pub const SETTINGS: &[Setting] = &[
         field: |settings| &mut settings.list_max_listpack_size,
     },
     Setting {
+        name: "maxdata",
+        old_name: None,
+        summary: "Maximum size in bytes of the data on each node, [in memory and on disk](limits.md#data-on-disk). It \
+                  needs `maxmemory`. With 0, all data counts against that.",
+        kind: SettingKind::Memory,
+        field: |settings| &mut settings.maxdata,
+    },
+    Setting {
         name: "maxmemory",
         old_name: None,
-        summary: "Maximum size in bytes of the data on each node; 0 is no limit.",
+        summary: "Maximum size in bytes of the data on each node, or with `maxdata` of the data that cannot leave \
+                  memory; 0 is no limit.",
         kind: SettingKind::Memory,
         field: |settings| &mut settings.maxmemory,
     },
@@ -419,6 +437,7 @@ impl Setting {
         match self.name {
             "batch-max-work" | "command-max-memory" | "command-max-work" => Feature::Budgets.format(),
             "stream-idmp-duration" | "stream-idmp-maxsize" => Feature::Redis88.format(),
+            "maxdata" => Feature::Spilling.format(),
             _ => Format::FIRST,
         }
     }

@@ -18,10 +18,13 @@ pub enum Limit {
     Quota,
     /// The number of values that a library function of Lua takes, or the depth of its pattern. No setting changes it.
     Values,
+    /// With `maxdata`: the size of the stored values that a command opens, and of one collection.
+    Opened,
 }
 
 impl Limit {
-    const ALL: [Limit; 5] = [Limit::Work, Limit::Memory, Limit::LuaMemory, Limit::Quota, Limit::Values];
+    const ALL: [Limit; 6] =
+        [Limit::Work, Limit::Memory, Limit::LuaMemory, Limit::Quota, Limit::Values, Limit::Opened];
 
     /// The inverse of `as u64`. Replies and samples carry this number, so it never changes.
     pub fn from_number(number: u64) -> Option<Limit> {
@@ -34,6 +37,7 @@ impl Limit {
         let limits = [
             ("(command-max-work)", Limit::Work),
             ("(command-max-memory)", Limit::Memory),
+            ("(an eighth of maxmemory)", Limit::Opened),
             ("far beyond 'maxmemory'", if has_quota { Limit::Quota } else { Limit::Memory }),
         ];
         limits.into_iter().find_map(|(words, limit)| text.contains(words).then_some(limit))
@@ -47,6 +51,7 @@ impl Limit {
             Limit::LuaMemory => "Lua memory",
             Limit::Quota => "added data",
             Limit::Values => "arguments of a Lua function",
+            Limit::Opened => "opened values",
         }
     }
 
@@ -69,6 +74,9 @@ impl Limit {
                 )
             }
             Limit::Values => "pass fewer values or a simpler pattern".to_owned(),
+            Limit::Opened => {
+                "use fewer or smaller keys at a time, or raise maxmemory, of which it is an eighth".to_owned()
+            }
         }
     }
 }
@@ -133,6 +141,8 @@ mod tests {
             (ReplyError::transaction_too_large(1), Some(Limit::Work)),
             (ReplyError::too_much_memory(1), Some(Limit::Memory)),
             (ReplyError::too_much_growth(1, ""), Some(Limit::Quota)),
+            (ReplyError::too_much_opened(1), Some(Limit::Opened)),
+            (ReplyError::collection_too_large(1), Some(Limit::Opened)),
             (ReplyError::OUT_OF_MEMORY, None),
         ] {
             assert_eq!(Limit::of_error(&error, true), limit, "{error:?}");

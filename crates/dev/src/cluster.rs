@@ -1,5 +1,6 @@
 //! Starts, runs and stops all machines of the cluster.
 
+use meridian_node::CacheSize;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, SocketAddr},
@@ -68,6 +69,10 @@ impl DevCluster {
                     zone: zone(index / options.regions.len()),
                     join: others,
                     timing,
+                    key_cache: match options.cache_bytes {
+                        Some(bytes) => CacheSize::Bytes(bytes / options.nodes),
+                        None => CacheSize::Automatic { nodes: options.nodes },
+                    },
                     dialer: wan.map_or_else(Dialer::direct, |wan| wan.dialer(region(index), placed.clone())),
                     audit: data.audit.clone(),
                     telemetry: Arc::clone(telemetry),

@@ -27,6 +27,8 @@ pub struct DevOptions {
     pub regions: Vec<String>,
     /// The number of shards of a new cluster.
     pub shards: u32,
+    /// The memory for the data of all nodes together; `None` for the default.
+    pub cache_bytes: Option<u64>,
     /// The first region's HTTP port; `None` for the default one, if that is free.
     pub http_port: Option<u16>,
     /// The first node's port for Redis Cluster clients; `None` for the default one, if that is free.

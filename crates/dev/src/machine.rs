@@ -11,7 +11,9 @@ use std::{
 };
 
 use meridian_audit::Audit;
-use meridian_node::{ClientListeners, FaultHooks, LogLimits, Member, Node, NodeOptions, Secrets, StopOrder};
+use meridian_node::{
+    CacheSize, ClientListeners, FaultHooks, LogLimits, Member, Node, NodeOptions, Secrets, StopOrder,
+};
 use meridian_proxy::{ListenerKind, ProcessSettings as ClientSettings};
 use meridian_raft::Timing;
 use meridian_router::local::{LocalNode, Replicas};
@@ -47,6 +49,7 @@ pub(super) struct MachineSetup {
     /// The addresses of the other nodes; empty for the node that bootstraps the cluster.
     pub(super) join: Vec<String>,
     pub(super) timing: Timing,
+    pub(super) key_cache: CacheSize,
     /// Connects to the other machines, with the emulated latency of `--wan`.
     pub(super) dialer: Dialer,
     pub(super) audit: Audit,
@@ -119,7 +122,7 @@ impl DevMachine {
             client_tls: None,
             secrets: Secrets::default(),
             is_protected: false,
-            limits: LogLimits::default(),
+            limits: LogLimits { key_cache: self.place.key_cache, ..LogLimits::default() },
             settings: ClusterSettings::defaults(),
             surplus_delay: meridian_raft::SURPLUS_DELAY,
             audit: self.place.audit.clone(),

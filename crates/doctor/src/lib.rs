@@ -4,6 +4,7 @@
 //! metrics and the webhook all show a [`Diagnosis`].
 
 mod backups;
+mod cache;
 mod cluster;
 mod databases;
 mod diagnosis;

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use meridian_proto::activity::{NodeSample, Timing};
+use meridian_proto::{
+    activity::{NodeSample, Timing},
+    admin::InspectResponse,
+};
 use meridian_topology::NodeId;
 use meridian_topology::units::counted;
 
@@ -56,6 +59,7 @@ pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     findings.extend(links::lossy(evidence));
     findings.extend(clocks(evidence));
     findings.extend(memory(evidence));
+    findings.extend(super::cache::check(evidence));
     findings.extend(evidence.status.nodes.iter().filter_map(low_disk));
     findings
 }
@@ -109,31 +113,65 @@ fn clocks(evidence: &Evidence<'_>) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// All nodes that are short of memory, with the writes that `maxmemory` has refused.
+/// How much of the tighter of its limits a node has used.
+#[derive(Clone, Copy)]
+struct Fill {
+    percent: u64,
+    bytes: u64,
+    limit: u64,
+    /// The limit is that of all data, of which a part may lie on disk.
+    is_of_disk: bool,
+}
+
+impl Fill {
+    fn of(answer: &InspectResponse) -> Option<Fill> {
+        let fill = |bytes: u64, limit: u64, is_of_disk: bool| {
+            Some(Fill { percent: bytes.saturating_mul(100).checked_div(limit)?, bytes, limit, is_of_disk })
+        };
+        let of_disk = answer.cache.filter(|cache| cache.spillable_bytes > 0).and_then(|cache| {
+            fill(answer.data_bytes.saturating_add(cache.spillable_bytes), cache.data_limit_bytes(), true)
+        });
+        let of_memory = fill(answer.data_bytes, answer.memory_limit_bytes, false);
+        of_disk.into_iter().chain(of_memory).max_by_key(|fill| fill.percent)
+    }
+}
+
+/// All nodes that are short of room for data, with the writes that their limits have refused.
 pub(crate) fn memory(evidence: &Evidence<'_>) -> Option<Finding> {
     let writes: u64 = evidence.databases().map(|(_, sample)| sample.maxmemory_refusals).sum();
-    let fills = evidence.recent.answers.iter().filter_map(|(node, answer)| {
-        Some((answer.data_bytes.saturating_mul(100).checked_div(answer.memory_limit_bytes)?, node.0, answer))
-    });
+    let fills =
+        evidence.recent.answers.iter().filter_map(|(node, answer)| Some((Fill::of(answer)?, node.0, answer)));
     // Refusals are reported even if data has been deleted since.
-    let highest = if writes > 0 { fills.clone().map(|(percent, ..)| percent).max() } else { None };
-    let full = fills.filter(|(percent, _, answer)| {
-        let is_cache = answer.has_maxmemory && answer.evicts_any_key && writes == 0;
+    let highest = if writes > 0 { fills.clone().map(|(fill, ..)| fill.percent).max() } else { None };
+    let full = fills.filter(|(Fill { percent, is_of_disk, .. }, _, answer)| {
+        let is_cache = answer.has_maxmemory && answer.evicts_any_key && writes == 0 && !is_of_disk;
         *percent >= if is_cache { CACHE_PERCENT_MAX } else { MEMORY_PERCENT_MAX } || Some(*percent) == highest
     });
     let full: Vec<_> = full.collect();
-    let (percent, _, fullest) = full.iter().max_by_key(|(percent, ..)| *percent)?;
+    let (Fill { percent, bytes, limit, is_of_disk }, _, fullest) =
+        full.iter().max_by_key(|(fill, ..)| fill.percent)?;
     let nodes: Vec<u64> = full.iter().map(|(_, node, _)| *node).collect();
-    let mut text = format!(
-        "the replicas take {} of {} ({percent} %)",
-        size(fullest.data_bytes),
-        size(fullest.memory_limit_bytes)
-    );
+    let mut text = format!("the replicas take {} of {} ({percent} %)", size(*bytes), size(*limit));
     if writes > 0 {
-        text += &format!("; {} got OOM in the last minute because of maxmemory", counted(writes, "write"));
+        text += &format!(
+            "; {} got OOM in the last minute because of {}",
+            counted(writes, "write"),
+            if *is_of_disk { "maxdata" } else { "maxmemory" }
+        );
     }
     let severity = if writes > 0 || *percent > 100 && !fullest.has_maxmemory { Critical } else { Warning };
-    let remedy = "add nodes or memory, raise maxmemory, or delete data";
+    let cache = fullest.cache.unwrap_or_default();
+    let could_spill = fullest.has_maxmemory && cache.spillable_bytes == 0 && !fullest.evicts_any_key;
+    let remedy = if *is_of_disk {
+        "add nodes or disk space, raise maxdata, or delete data".to_owned()
+    } else if could_spill && cache.disk_capacity_bytes > *limit {
+        let megabytes = cache.disk_capacity_bytes >> 20;
+        format!(
+            "keep cold keys on disk with `meridian config set maxdata {megabytes}mb`, add nodes or memory, raise maxmemory, or delete data"
+        )
+    } else {
+        "add nodes or memory, raise maxmemory, or delete data".to_owned()
+    };
     Some(
         Finding::of_nodes("memory_pressure", severity, &nodes, text, remedy)
             .affecting(evidence.shards_on(&nodes)),

@@ -182,6 +182,30 @@ fn refusals_are_blamed_on_the_limit_that_has_made_them() {
 }
 
 #[test]
+fn a_full_node_is_told_the_limit_that_would_use_its_disk_or_to_raise_that() {
+    let reports = Reports::new();
+    let remedy = |data_bytes, spillable_bytes, maxdata| {
+        let mut evidence = reports.evidence(reports.poll.status());
+        let node = evidence.recent.answers.get_mut(&NodeId(2)).unwrap();
+        (node.has_maxmemory, node.memory_limit_bytes, node.data_bytes) = (true, 70 << 20, data_bytes);
+        node.cache = Some(meridian_proto::admin::KeyCache {
+            spillable_bytes,
+            disk_capacity_bytes: 900 << 20,
+            settings: Some(meridian_proto::admin::Maxmemory {
+                bytes: 70 << 20,
+                maxdata,
+                ..Default::default()
+            }),
+            ..Default::default()
+        });
+        evidence.problems(None).into_iter().map(|one| one.remedy).collect::<String>()
+    };
+    assert!(remedy(69 << 20, 0, 0).contains("`meridian config set maxdata 900mb`"));
+    assert_eq!(remedy(1 << 20, 700 << 20, 900 << 20), "");
+    assert!(remedy(1 << 20, 890 << 20, 900 << 20).contains("raise maxdata"));
+}
+
+#[test]
 fn a_node_that_reaches_another_is_not_cut_off() {
     let mut reports = Reports::new();
     reports.node(3).unreached = vec![2];

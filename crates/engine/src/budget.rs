@@ -4,9 +4,10 @@
 //! equal on all replicas. A command is rejected *before* it changes anything. In a transaction or script, that is a
 //! [refusal](Meter::refusal), which stops its trial. [`cost`] prices arguments and replies, [`tally`] counts the work of
 //! the data
-//! structures, and [`throttle`] bounds a whole log entry.
+//! structures, [`opened`] bounds the values that it may load from disk, and [`throttle`] bounds a whole log entry.
 
 pub(crate) mod cost;
+pub(crate) mod opened;
 pub(crate) mod tally;
 pub(crate) mod throttle;
 
@@ -53,6 +54,10 @@ pub(crate) struct CommandLimits {
     /// Units of work, and added bytes, that the database may use in one log entry or read batch.
     pub(crate) batch_work: u64,
     pub(crate) batch_growth: usize,
+    /// Bytes of stored values that a command may [open](opened), and that one collection may grow to.
+    pub(crate) opened: usize,
+    /// The same for the database in one log entry or read batch. With `usize::MAX`, none are counted.
+    pub(crate) batch_opened: usize,
 }
 
 impl CommandLimits {
@@ -64,6 +69,8 @@ impl CommandLimits {
         growth: usize::MAX,
         batch_work: u64::MAX,
         batch_growth: usize::MAX,
+        opened: usize::MAX,
+        batch_opened: usize::MAX,
     };
 
     /// The limits of a database with a memory limit of `quota` bytes and a limit of `max_work` units; 0 means that it has
@@ -84,7 +91,10 @@ impl CommandLimits {
         let batch_growth = |limit: Option<usize>, least: usize| {
             limit.map_or(usize::MAX, |limit| (limit / BATCH_GROWTH_SHARE).max(least))
         };
+        let opened = CommandLimits::opened_max(settings);
         CommandLimits {
+            opened,
+            batch_opened: opened,
             work,
             script_work,
             memory,
@@ -92,6 +102,13 @@ impl CommandLimits {
             batch_work: settings.batch_max_work.cast_unsigned(),
             batch_growth: batch_growth(quota, BATCH_GROWTH_MIN).min(batch_growth(node, BATCH_GROWTH_MIN)),
         }
+    }
+
+    /// The value of [`CommandLimits::opened`] for all databases.
+    #[inline]
+    pub(crate) fn opened_max(settings: &Settings) -> usize {
+        let share = usize::try_from(settings.maxmemory).unwrap_or(usize::MAX) / opened::MAXMEMORY_DIVISOR;
+        if settings.data_limit().is_some() { share.max(1) } else { usize::MAX }
     }
 
     /// The limits of a read with this allowance.
@@ -103,6 +120,11 @@ impl CommandLimits {
             Allowance::Trial => self.with_work(TRIAL_WORK.min(self.work)),
             Allowance::Full => self,
         }
+    }
+
+    /// The limits of commands that have passed their trial, and are repeated within `work` units.
+    pub(crate) fn for_redo(self, work: u64) -> CommandLimits {
+        CommandLimits { work, growth: usize::MAX, opened: usize::MAX, ..self }
     }
 
     /// The same limits, with `work` units for a command and for a script alike.
@@ -135,6 +157,8 @@ pub(crate) struct Spent {
     /// Bytes of replies, and of messages that are buffered until the end of the entry.
     pub(crate) replied: usize,
     pub(crate) grown: usize,
+    /// Bytes of the stored values that no earlier command of the entry or read batch has opened, without the database's largest.
+    pub(crate) opened: usize,
 }
 
 impl Spent {
@@ -142,6 +166,7 @@ impl Spent {
         self.work = self.work.saturating_add(other.work);
         self.replied = self.replied.saturating_add(other.replied);
         self.grown = self.grown.saturating_add(other.grown);
+        self.opened = self.opened.saturating_add(other.opened);
     }
 
     /// Whether a database that has spent this much in one entry or read batch must yield to other databases.
@@ -151,7 +176,7 @@ impl Spent {
 
     /// Whether the database's next command must be deferred to a later entry or read batch.
     pub(crate) fn fills_batch(&self, limits: &CommandLimits) -> bool {
-        self.overruns(limits) || self.replied >= BATCH_REPLY_BYTES
+        self.overruns(limits) || self.replied >= BATCH_REPLY_BYTES || self.opened >= limits.batch_opened
     }
 }
 
@@ -181,6 +206,8 @@ pub(crate) struct Meter {
     work: Cell<u64>,
     replied: Cell<usize>,
     grown: Cell<usize>,
+    opened: Cell<usize>,
+    opened_values: RefCell<opened::OpenedValues>,
     /// Bytes of temporary memory of the innermost command.
     scratch: Cell<usize>,
     /// Units of work of the commands before the current one.
@@ -202,6 +229,8 @@ impl Meter {
             work: Cell::new(0),
             replied: Cell::new(0),
             grown: Cell::new(0),
+            opened: Cell::new(0),
+            opened_values: RefCell::default(),
             scratch: Cell::new(0),
             earlier: Cell::new(0),
             refused: Cell::new(false),
@@ -317,12 +346,22 @@ impl Meter {
 
     /// The usage of the current command so far.
     pub(crate) fn spent(&self) -> Spent {
-        Spent { work: self.work(), replied: self.replied.get(), grown: self.grown.get() }
+        Spent {
+            work: self.work(),
+            replied: self.replied.get(),
+            grown: self.grown.get(),
+            opened: self.opened.get(),
+        }
     }
 
     /// Ends the current command and returns its usage. The next command starts with a full budget.
     pub(crate) fn take(&self) -> Spent {
-        let spent = Spent { work: self.work.take(), replied: self.replied.take(), grown: self.grown.take() };
+        let spent = Spent {
+            work: self.work.take(),
+            replied: self.replied.take(),
+            grown: self.grown.take(),
+            opened: self.opened.take(),
+        };
         self.earlier.set(self.earlier.get().saturating_add(spent.work));
         if self.refused.get() {
             self.refusal.take();
@@ -336,6 +375,7 @@ impl Meter {
         self.work.set(spent.work);
         self.replied.set(spent.replied);
         self.grown.set(spent.grown);
+        self.opened.set(spent.opened);
     }
 
     /// Whether any command was rejected or aborted for exceeding its budget.

@@ -98,6 +98,21 @@ impl Digest {
         Digest { sums, detail, ..Digest::default() }
     }
 
+    /// Adds the digest of other slots. Replicas that are equal in both have equal results.
+    pub fn merge(&mut self, other: Digest) {
+        let end =
+            |digest: &Digest| if digest.is_cut { digest.sums.keys().next_back().cloned() } else { None };
+        let end = end(self).into_iter().chain(end(&other)).min();
+        for (part, sum) in other.sums {
+            let own = self.sums.entry(part).or_default();
+            *own = own.wrapping_add(sum);
+        }
+        if let Some(end) = end {
+            self.sums.retain(|part, _| *part <= end);
+            self.is_cut = true;
+        }
+    }
+
     /// The sum of the whole state.
     pub fn total(&self) -> u128 {
         let parts = self.sums.iter().filter(|(part, _)| !matches!(part, DigestPart::Key { .. }));

@@ -402,7 +402,7 @@ impl Engine {
         self.sessions.last(session)
     }
 
-    /// Bytes of client data, which count against `maxmemory`. Takes constant time.
+    /// Bytes of client data, wherever it lies. Takes constant time.
     pub fn data_bytes(&self) -> usize {
         self.store.size().bytes
     }
@@ -415,9 +415,7 @@ impl Engine {
 
     /// The shard's `maxmemory` and eviction settings.
     pub fn memory_limit(&self) -> MemoryLimit {
-        let settings = &self.store.shared.settings;
-        let bytes = usize::try_from(settings.maxmemory).unwrap_or(usize::MAX);
-        MemoryLimit { bytes: (bytes != 0).then_some(bytes), policy: settings.eviction() }
+        MemoryLimit::of(&self.store.shared.settings)
     }
 
     /// How many keys there are, and how many of them have an expiry.
@@ -452,7 +450,7 @@ impl Engine {
     pub fn memory_limit_of(&self, database: DatabaseId) -> MemoryLimit {
         let own = self.store.databases.get(&database.0).and_then(Database::own_settings).unwrap_or_default();
         let bytes = usize::try_from(own.maxmemory).unwrap_or(usize::MAX);
-        MemoryLimit { bytes: (bytes != 0).then_some(bytes), policy: own.eviction() }
+        MemoryLimit { bytes: (bytes != 0).then_some(bytes), data_bytes: None, policy: own.eviction() }
     }
 
     /// Whether any other database has keys here.

@@ -32,13 +32,23 @@ const TRIES: usize = 8;
 /// Bytes of a key's entry in a table.
 const PLACE_BYTES: usize = size_of::<StoredKey>();
 
-/// The values of `maxmemory` and `maxmemory-policy`.
+/// The values of `maxmemory`, `maxdata` and `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimit {
-    /// Maximum bytes of data on a node, if there is a limit.
+    /// Maximum bytes of data on a node, or with `data_bytes` of the data that cannot leave memory, if there is a limit.
     pub bytes: Option<usize>,
+    /// Maximum bytes of data on a node, wherever it lies. Only together with `bytes`.
+    pub data_bytes: Option<usize>,
     /// Which keys are evicted at the limit; `None` disables eviction.
     pub policy: Option<Policy>,
+}
+
+impl MemoryLimit {
+    pub(crate) fn of(settings: &meridian_command::settings::Settings) -> MemoryLimit {
+        let bytes = usize::try_from(settings.maxmemory).unwrap_or(usize::MAX);
+        let data_bytes = settings.data_limit().map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        MemoryLimit { bytes: (bytes != 0).then_some(bytes), data_bytes, policy: settings.eviction() }
+    }
 }
 
 /// A key that was chosen for eviction.

@@ -4,6 +4,7 @@
 //! session are numbered. FOLLOW skips those that are applied, and applies nothing after a gap, so the sender may repeat
 //! any command and may send the next before it has a reply.
 
+use crate::budget::CommandLimits;
 use meridian_command::{
     Args, EngineCommand, Flags, ReplyError, ReplyWriter, Route,
     wire::{self, FollowGroup, FollowHead, FollowState, Record, Records},
@@ -52,7 +53,11 @@ pub(crate) fn follow(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     if let Some(done) = state.groups.checked_sub(head.from) {
         let before = state.groups;
         let mut run = FollowRun { state: &mut state, spent: writer.meter().take(), reply: Vec::new() };
+        // The source has executed these commands, so none can be refused for the values that it opens.
+        let limits = writer.meter().limits();
+        writer.meter().set_limits(CommandLimits { opened: usize::MAX, ..limits });
         outcome = writer.following(|writer| run.groups(writer, groups, &args[2], done));
+        writer.meter().set_limits(limits);
         writer.meter().resume(run.spent);
         if state.groups > before {
             head.replication_id.clone_into(&mut state.position.replication_id);
@@ -129,7 +134,8 @@ impl FollowRun<'_> {
             (state.groups, state.is_complete, state.is_damaged) =
                 (state.groups + 1, !group.is_copying, false);
             (state.position.offset, state.position.db_index) = (group.offset, group.db_index);
-            if self.spent.overruns(&writer.meter().limits()) {
+            let limits = writer.meter().limits();
+            if self.spent.overruns(&limits) || self.spent.opened >= limits.batch_opened {
                 break;
             }
         }

@@ -45,8 +45,8 @@ use meridian_script::LogLimit;
 use meridian_topology::{DatabaseId, Feature, Fence, Format, Slot, SlotRange};
 
 pub(crate) use access::Access;
-pub use cache::CacheUse;
 use cache::Spill;
+pub use cache::{CacheTerms, CacheUse};
 pub(crate) use cursor::{KeyName, SlotKeys, Visited};
 pub(crate) use expiry::{Due, Dues, ExpiryEntry, ExpiryIndex, KEYS, PARTS, dues};
 pub(crate) use own::{Counts, OwnSettings};
@@ -328,6 +328,8 @@ pub(crate) struct Database {
     fill: Fill,
     /// Bytes of its users in the cluster map. Local to this replica, like all sizes.
     user_bytes: usize,
+    /// The residence under which [`Sizes`] counts its keys, and their bytes.
+    counted_keys: (usize, usize),
     script_log: Arc<LogLimit>,
     pub(crate) counts: Counts,
     /// Its slot move state: which slots this shard serves.
@@ -360,6 +362,7 @@ impl Database {
             access: None,
             fill: Fill::Room,
             user_bytes: 0,
+            counted_keys: (0, 0),
             script_log: Arc::default(),
             counts: Counts::default(),
             ownership: Ownership::default(),

@@ -25,10 +25,14 @@ pub struct Stats {
     pub expired_keys: u64,
     /// Expired hash fields reclaimed since this replica started.
     pub expired_fields: u64,
-    /// Bytes of client data: the part of memory that counts against `maxmemory`.
+    /// Bytes of client data, wherever it lies.
     pub data_bytes: usize,
     /// The part of `data_bytes` that the default database takes.
     pub default_data_bytes: usize,
+    /// The part of `data_bytes` that is only on disk.
+    pub cold_bytes: usize,
+    /// Keys that commands have read from disk since this replica started.
+    pub disk_reads: u64,
     /// Keys evicted since this replica started.
     pub evicted_keys: u64,
     /// The value of `maxmemory`; 0 means no limit.
@@ -57,6 +61,8 @@ pub struct Stats {
 pub struct DatabaseStats {
     pub database: DatabaseId,
     pub data_bytes: usize,
+    pub cold_bytes: usize,
+    pub disk_reads: u64,
     pub keys: usize,
     pub expired_keys: u64,
     pub expired_fields: u64,
@@ -192,6 +198,8 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions, count: usize) -> Stats {
         memory_bytes: data_bytes + sessions.remembered_bytes() + store.shared.answers.bytes(),
         data_bytes,
         default_data_bytes: first.data_bytes,
+        cold_bytes: store.cache_use().cold,
+        disk_reads: store.view().map_or(0, |view| view.reads(None)),
         evicted_keys: first.evicted_keys,
         maxmemory: u64::try_from(settings.maxmemory).unwrap_or_default(),
         maxmemory_policy: settings.eviction_name(),
@@ -239,6 +247,8 @@ fn of_database(store: &Store, id: u32, counts: &Counts) -> DatabaseStats {
     DatabaseStats {
         database: DatabaseId(id),
         data_bytes: size.bytes,
+        cold_bytes: database.map_or(0, Database::cold_bytes).min(size.bytes),
+        disk_reads: store.view().map_or(0, |view| view.reads(Some(id))),
         keys,
         expired_keys: counts.expired,
         expired_fields: counts.expired_parts,

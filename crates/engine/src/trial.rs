@@ -12,7 +12,7 @@ use meridian_topology::Feature;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    budget::{CommandLimits, Spent},
+    budget::Spent,
     effect::Effect,
     engine::call::nested,
     family::Outcome,
@@ -162,7 +162,7 @@ impl Redo {
         let limits = meter.limits();
         let random = writer.random().state();
         let tried = meter.take();
-        meter.set_limits(CommandLimits { work: REDO_WORK, growth: usize::MAX, ..limits });
+        meter.set_limits(limits.for_redo(REDO_WORK));
         let (work, is_exact) = writer.redoing(|writer| self.execute(writer));
         meter.set_limits(limits);
         meter.resume(Spent { work: tried.work.saturating_add(if is_paid { 0 } else { work }), ..tried });

@@ -86,6 +86,12 @@ pub(crate) trait Collection: Variant + Clone + Debug {
         self.amount()
     }
 
+    /// About the bytes that the value takes in memory, but equal on all replicas. Takes constant time.
+    fn content_bytes(&self) -> usize {
+        let Amount { elements, bytes } = self.amount();
+        bytes.saturating_add(elements.saturating_mul(crate::budget::cost::ELEMENT_BYTES))
+    }
+
     /// Estimates the units of work that one argument of a command causes here, such as a member to add or remove. The
     /// writer checks a command with many arguments against this before it changes anything.
     fn price_per_argument(&self) -> usize;
@@ -293,6 +299,14 @@ macro_rules! collections {
                 match self {
                     ValueRef::Str { bytes, .. } => Amount { elements: 1, bytes: bytes.len() },
                     $(ValueRef::$variant(collection) => collection.amount()),+
+                }
+            }
+
+            /// See [`Collection::content_bytes`].
+            pub(crate) fn content_bytes(&self) -> usize {
+                match self {
+                    ValueRef::Str { bytes, .. } => bytes.len(),
+                    $(ValueRef::$variant(collection) => collection.content_bytes()),+
                 }
             }
 

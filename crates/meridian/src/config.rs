@@ -439,6 +439,11 @@ settings! {
     #[arg(value_name = "SIZE")]
     replication_backlog: ByteSize = ByteSize(256 << 20);
 
+    /// Memory for the data of this node, at least 1MB. Keys beyond it are kept on disk, as far as `maxdata` and `maxmemory`
+    /// allow more data. 0 is `maxmemory`, or else two thirds of the machine's memory [default: 0B]
+    #[arg(value_name = "SIZE")]
+    cache: ByteSize = ByteSize(0);
+
     /// Allow `meridian drill` to inject faults into this node. Any caller with access to `listen` can then do so
     /// [default: false]
     #[arg(value_name = "TRUE|FALSE", num_args = 0..=1, default_missing_value = "true")]
@@ -509,6 +514,7 @@ const ROLE_SETTINGS: [(ProcessRole, &[&str]); 2] = [
             "backup_key_file",
             "archive_spool",
             "replication_backlog",
+            "cache",
             "drills",
             "cluster_secret_optional",
         ],
@@ -562,6 +568,8 @@ const VALUE_BYTES: std::ops::RangeInclusive<u64> = 1 << 20..=512 << 20;
 
 /// The minimum of `audit_log_size`. A smaller file would be rotated almost immediately.
 const AUDIT_LOG_BYTES_MIN: u64 = 64 << 10;
+/// A smaller cache lacks its unit.
+pub(crate) const CACHE_BYTES_MIN: u64 = 1 << 20;
 /// The minimum of `audit_rate`: the two largest records of one command.
 const AUDIT_RATE_MIN: u64 = 4 << 10;
 
@@ -737,6 +745,9 @@ impl Config {
         }
         if self.replication_backlog.0 < 1 << 20 {
             return refuse("replication_backlog: must be at least 1MB");
+        }
+        if (1..CACHE_BYTES_MIN).contains(&self.cache.0) {
+            return refuse("cache: must be at least 1MB, or 0 for the default");
         }
         if self.archive_spool.0 < 1 << 20 {
             return refuse("archive_spool: must be at least 1MB");

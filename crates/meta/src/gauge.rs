@@ -120,8 +120,10 @@ impl BusyTime {
 pub struct ReplicaReading<'a> {
     /// Its shard.
     pub shard: ShardId,
-    /// The memory of its data.
+    /// The size of its data.
     pub memory_bytes: u64,
+    /// The part of that which does not count against the memory of its node.
+    pub spillable_bytes: u64,
     /// The setting in its state.
     pub maxmemory: Option<Maxmemory>,
     /// It holds the leader's lease.
@@ -165,9 +167,14 @@ impl NodeGauge {
             }
         }
         let settings = || replicas.iter().map(|replica| replica.maxmemory);
-        let sizes = replicas.iter().map(|&ReplicaReading { shard, memory_bytes, is_filling, .. }| {
-            ReplicaSize { shard: shard.0, memory_bytes, is_filling }
-        });
+        let sizes = replicas.iter().map(
+            |&ReplicaReading { shard, memory_bytes, spillable_bytes, is_filling, .. }| ReplicaSize {
+                shard: shard.0,
+                memory_bytes,
+                spillable_bytes,
+                is_filling,
+            },
+        );
         ReportRequest {
             cores: machine.cores,
             memory_limit_bytes: self

@@ -273,7 +273,9 @@ fn data_bytes(nodes: &mut [SourceNode]) -> Result<Option<u64>> {
         let buffers =
             ["mem_clients_normal", "mem_clients_slaves", "mem_replication_backlog", "mem_aof_buffer"];
         let buffers: u64 = buffers.iter().filter_map(|name| info_number(&info, name)).sum();
-        let used = info_number(&info, "used_memory").zip(info_number(&info, "used_memory_startup"));
+        // Another meridian may keep most of its data on disk.
+        let used = info_number(&info, "used_memory").max(info_number(&info, "meridian_data_bytes"));
+        let used = used.zip(info_number(&info, "used_memory_startup"));
         sum = sum.zip(used).map(|(sum, (used, startup))| sum + used.saturating_sub(startup + buffers));
     }
     Ok(sum)

@@ -78,7 +78,7 @@ impl RoomGuard {
                     return Ok(());
                 }
                 Err(BackupError::NodeTooSmall { node, needed, limit, .. }) => problem.set(&format!(
-                    "node {node} is nearly full, with {needed} bytes of its memory or `maxmemory` of {limit}: the migration waits until you raise `maxmemory` or free memory"
+                    "node {node} is nearly full, with {needed} bytes of its memory, `maxdata` or `maxmemory` of {limit}: the migration waits until you raise `maxdata` or `maxmemory` or free memory"
                 )),
                 Err(BackupError::DatabaseDropped) => return Err(FollowError::Gone.into()),
                 Err(error) => return Err(MigrateError::failed(error)),

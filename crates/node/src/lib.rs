@@ -34,6 +34,7 @@ pub use health::status::NodeObserver;
 pub use member::{BackupBrowser, BackupProbe, BackupRunner, ClientListeners, JobRunner, Member, SpoolUsage};
 pub use meridian_storage::Keyring;
 pub use node::{InitError, LogLimits, Node, NodeOptions, PreparedNode, StartError};
+pub use shard::CacheSize;
 pub use shard::{Shard, Shards, WriteStage, backlog::NodeBacklogs};
 
 /// The version of the program.

@@ -510,9 +510,8 @@ fn local_replicas(
     let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), options.dialer.clone()));
     let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
     let leaders = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers), options.audit.clone()));
-    let shards = Arc::new(Shards::new(options.limits.backlog_bytes, options.limits.spool_bytes));
+    let shards = Arc::new(Shards::new(options.limits, log.space().map_or(0, |space| space.total)));
     let local_replicas = Arc::new(LocalReplicas {
-        key_cache: crate::shard::KeyCache::new(options.limits.key_cache_bytes, shards.format().clone()),
         node: id,
         current_map,
         host: raft,

@@ -4,6 +4,7 @@
 //! initialised, or joins through its seed addresses; from then on the directory holds its identity. Nothing here is
 //! global, so one OS process can run several nodes.
 
+use crate::shard::CacheSize;
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
@@ -123,8 +124,8 @@ pub struct LogLimits {
     pub spool_bytes: u64,
     /// Bytes of changes that are kept in memory for feeds, for all replicas together.
     pub backlog_bytes: u64,
-    /// Bytes of keys in memory, for all replicas together, beyond which they spill into trees on disk. `None`: none spills.
-    pub key_cache_bytes: Option<u64>,
+    /// The memory for the keys of all replicas together, beyond which they spill into trees on disk.
+    pub key_cache: CacheSize,
 }
 
 impl Default for LogLimits {
@@ -136,7 +137,7 @@ impl Default for LogLimits {
             snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
             spool_bytes: 2 << 30,
             backlog_bytes: 256 << 20,
-            key_cache_bytes: crate::shard::test_cache::bytes(),
+            key_cache: CacheSize::Automatic { nodes: 1 },
         }
     }
 }

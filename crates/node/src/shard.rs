@@ -13,6 +13,7 @@ mod clock;
 pub(crate) mod consistency;
 mod corruption;
 pub(crate) mod databases;
+mod disk_waits;
 mod dry_run;
 mod durability;
 mod engine_lock;
@@ -42,7 +43,7 @@ pub(crate) mod slot_move;
 pub(crate) mod spooler;
 mod state;
 mod statistics;
-pub(crate) mod test_cache;
+mod test_cache;
 mod tracking;
 
 use std::{
@@ -73,7 +74,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::{activity::NodeActivity, health::clock::NodeClock, hot_keys::HotKeys};
-pub use key_cache::KeyCache;
+pub use key_cache::{CacheSize, KeyCache};
 pub use load::WriteStage;
 pub use memory::NodeMemory;
 use proposer::Proposer;
@@ -196,9 +197,9 @@ impl Shard {
         &self.state
     }
 
-    /// Bytes of data in all replicas on this node.
+    /// Bytes of the data in all replicas on this node that counts against `maxmemory`.
     pub fn node_data_bytes(&self) -> usize {
-        self.state.memory().node().bytes()
+        self.state.memory().node().pinned_bytes()
     }
 
     /// The peak of `node_data_bytes` since the process started.
@@ -214,6 +215,12 @@ impl Shard {
     /// Bytes of data in this replica.
     pub fn data_bytes(&self) -> usize {
         self.state.memory().bytes()
+    }
+
+    /// About the bytes that its next snapshot writes.
+    pub(crate) fn next_snapshot_bytes(&self) -> usize {
+        let memory = self.state.memory();
+        self.state.dirty_bytes().map_or(memory.bytes(), |dirty| memory.pinned_bytes().saturating_add(dirty))
     }
 
     /// See [`log_space::LogSpace::admit`].
@@ -445,6 +452,9 @@ pub struct Shards {
     shards: RwLock<BTreeMap<ShardId, Arc<Shard>>>,
     hub: Arc<Hub>,
     memory: Arc<NodeMemory>,
+    pub(crate) key_cache: Arc<KeyCache>,
+    /// The size of the volume of the data directory; 0 if that is unknown.
+    volume_bytes: u64,
     format: WrittenFormat,
     clock: Arc<NodeClock>,
     pub(crate) peer_table: OnceLock<Arc<PeerTable>>,
@@ -459,11 +469,15 @@ pub struct Shards {
 }
 
 impl Shards {
-    /// No replicas yet. Together they will keep at most `backlog_bytes` of changes for feeds.
-    pub(crate) fn new(backlog_bytes: u64, spool_bytes: u64) -> Shards {
+    /// No replicas yet. Their files will lie on a volume of `volume_bytes`.
+    pub(crate) fn new(limits: crate::LogLimits, volume_bytes: u64) -> Shards {
+        let format = WrittenFormat::default();
         Shards {
-            backlogs: Arc::new(backlog::NodeBacklogs::new(backlog_bytes)),
-            spool_memory: Arc::new(spooler::SpoolMemory::new(spool_bytes)),
+            backlogs: Arc::new(backlog::NodeBacklogs::new(limits.backlog_bytes)),
+            spool_memory: Arc::new(spooler::SpoolMemory::new(limits.spool_bytes)),
+            key_cache: KeyCache::new(limits.key_cache, format.clone()),
+            volume_bytes,
+            format,
             ..Shards::default()
         }
     }
@@ -575,7 +589,7 @@ impl Replicas for Shards {
     }
 
     fn data_bytes(&self) -> u64 {
-        self.memory.bytes() as u64
+        self.memory.bytes().saturating_sub(self.key_cache.cold_totals().0) as u64
     }
 
     fn statistics(&self, databases: &[DatabaseId]) -> Vec<ShardStatistics> {

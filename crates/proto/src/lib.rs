@@ -14,6 +14,7 @@
     reason = "generated code"
 )]
 
+mod capacity;
 pub mod convert;
 pub mod samples;
 

@@ -250,6 +250,9 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
                 all_are_volatile = false
             }
             all_may_wait &= self.may_wait(&entry);
+            if let EntryPayload::Normal(proposal) = &entry.payload {
+                self.machine.prepare(entry.log_id.index(), &proposal.0);
+            }
             let entry = wire::entry_to_log(entry);
             bytes += entry.data.len();
             // openraft passes all pending entries, which may be more than the log accepts in one append.

@@ -57,6 +57,12 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
+    /// Announces a proposal that is being appended to the log, so that what it needs can be read meanwhile. It may never be
+    /// applied. Must not block.
+    fn prepare(&self, index: u64, payload: &Bytes) {
+        let _ = (index, payload);
+    }
+
     /// The databases whose data a proposal has. Only their bytes are compressed between regions.
     fn owners(&self, payload: &[u8]) -> Vec<OwnedBytes> {
         let _ = payload;

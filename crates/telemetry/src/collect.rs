@@ -159,12 +159,26 @@ fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
 
+/// Adds where the data of a node lies.
+fn node_data(samples: &mut Samples, status: &StatusResponse) {
+    let node = status.node;
+    if let Some(cache) = status.cache {
+        samples.add(Metric::Stored, &[&node], status.data_bytes);
+        samples.add(Metric::StoredLimit, &[&node], cache.data_limit_bytes());
+        samples.add(Metric::Cached, &[&node], status.data_bytes.saturating_sub(cache.cold_bytes));
+        samples.add(Metric::CacheLimit, &[&node], cache.cache_bytes);
+        samples.add(Metric::DiskReads, &[&node], cache.disk_reads);
+    }
+}
+
 /// Adds the metrics of a node and its replicas. There are none until the node has joined a cluster.
 pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     let (Some(member), Some(status)) = (observer.member(), observer.status()) else { return };
     let node = status.node;
     samples.add(Metric::FailedLogins, &[&"admin"], member.logins.failed());
-    samples.add(Metric::Data, &[&node], member.shards.data_bytes());
+    samples.add(Metric::Data, &[&node], member.shards.memory().pinned_bytes() as u64);
+    node_data(samples, &status);
+
     if let Some(offset) = status.clock_offset_ms {
         samples.add(Metric::ClockOffset, &[&node], offset as f64 / 1e3);
     }

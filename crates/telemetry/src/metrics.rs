@@ -122,10 +122,20 @@ metrics! {
     /// 0 before they first occur.
     Errors: Counter "meridian_errors_total" ["database", "code"];
 
-    /// Size of the data of all replicas on the node, to which `maxmemory` applies.
+    /// Size of the data on the node to which `maxmemory` applies. With `maxdata`, that is what cannot leave memory.
     Data: Gauge "meridian_node_data_bytes" ["node"];
     /// The value of `maxmemory`. Absent if there is no limit.
     DataLimit: Gauge "meridian_node_data_limit_bytes" ["node"];
+    /// Size of the data of all replicas on the node, in memory and on disk.
+    Stored: Gauge "meridian_node_stored_bytes" ["node"];
+    /// The most of that which the node may hold: `maxdata`, or else `maxmemory`, or else what its machine has room for.
+    StoredLimit: Gauge "meridian_node_stored_limit_bytes" ["node"];
+    /// The part of the node's data that is in memory.
+    Cached: Gauge "meridian_node_cached_bytes" ["node"];
+    /// The size of the node's cache, beyond which keys leave memory.
+    CacheLimit: Gauge "meridian_node_cache_limit_bytes" ["node"];
+    /// Keys that commands have read from the node's disk.
+    DiskReads: Counter "meridian_node_disk_reads_total" ["node"];
     /// How far the node's clock is ahead of the clocks of most other nodes.
     ClockOffset: Gauge "meridian_node_clock_offset_seconds" ["node"];
     /// Duration of each phase of a write on the node: `queue` until its log entry is proposed, `log` to write the

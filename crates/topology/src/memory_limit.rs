@@ -9,6 +9,11 @@ use crate::{Database, Limits, SLOT_COUNT, ShardId, slot_count};
 pub const WHOLE_QUOTA: u32 = 1_000_000;
 
 impl Limits {
+    /// Whether the database has an eviction policy.
+    pub fn evicts(&self) -> bool {
+        !["", "noeviction"].contains(&self.eviction.as_str())
+    }
+
     /// The memory limit as it was given, per shard or else in total, for sizing buffers. 0: none.
     pub fn nominal_memory_bytes(&self) -> u64 {
         if self.memory_bytes > 0 { self.memory_bytes } else { self.total_memory_bytes }

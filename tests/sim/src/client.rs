@@ -156,11 +156,14 @@ impl Client {
         u8::try_from(at * 2 + 1).ok()
     }
 
-    /// Leaves every database one command in each entry, so that shards defer the others.
+    /// Leaves every database one command in each entry, so that shards defer the others. Also sets `maxdata`, with which they
+    /// count the values that commands open.
     pub(crate) async fn tighten_budget(self) {
-        let commands = wire::record(EngineCommand::Setting, &[b"batch-max-work", b"1"]);
+        let settings = [["batch-max-work", "1"], ["maxmemory", "16gb"], ["maxdata", "17gb"]];
+        let commands = settings.map(|words| wire::record(EngineCommand::Setting, &words.map(str::as_bytes)));
+        let commands = commands.concat().into();
         let call =
-            AllShardsCall { database: DatabaseId::DEFAULT, everywhere: true, client: 0, count: 1, commands };
+            AllShardsCall { database: DatabaseId::DEFAULT, everywhere: true, client: 0, count: 3, commands };
         let result = Arc::clone(&self.router).call_all(call).await;
         self.world.note(format!("{} tightens the budget: {result:?}", self.host));
     }

@@ -6,6 +6,7 @@
 mod managed;
 mod wired;
 
+use meridian_node::CacheSize;
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use meridian_node::Shards;
@@ -43,8 +44,8 @@ pub(crate) enum Order {
 }
 
 /// The cache of a node's keys. Neighbours differ: one never spills, one keeps no clean key, and one keeps a few.
-pub(crate) fn key_cache_bytes(node: NodeId) -> Option<u64> {
-    [Some(1 << 10), None, Some(0)][node.0 as usize % 3]
+pub(crate) fn key_cache(node: NodeId) -> CacheSize {
+    [CacheSize::Bytes(1 << 10), CacheSize::Automatic { nodes: 1 }, CacheSize::Bytes(0)][node.0 as usize % 3]
 }
 
 /// Why a node does not start.

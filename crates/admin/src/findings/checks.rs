@@ -53,10 +53,13 @@ checks! {
     "lossy_link": "the {} loses packets";
     /// Warning: a node's clock differs from those of most nodes by more than 0.5 s.
     "wrong_clock": "the clock of {} is wrong";
-    /// Warning, or critical once writes get `OOM`: the data takes 90 % of a node's `maxmemory` or machine, or of the limit
-    /// of a database that evicts nothing, or of one shard's part of that. A cache with an `allkeys` policy is meant to be
+    /// Warning, or critical once writes get `OOM`: the data takes 90 % of a node's `maxdata`, `maxmemory` or machine, or of
+    /// the limit of a database that evicts nothing, or of one shard's part of that. A cache with an `allkeys` policy is meant to be
     /// full.
     "memory_pressure": "memory is short in {}";
+    /// Warning: in the last minute, a node's reads of keys from disk took 2 ms on average, or its replicas waited for their
+    /// checkpoints a tenth of the time.
+    "store_behind": "the disk of {} is too slow for the keys on it";
     /// Critical: a limit has stopped a script or a transaction in the last minute.
     "script_stopped": "a limit stops scripts of {}";
     /// Critical: a limit other than a quota has rejected commands in the last minute, such as `maxclients`,
@@ -139,6 +142,8 @@ checks! {
     "older_admin_token": "older tokens administer the {}";
     /// Advice: a read-only token from before 0.8 queries indexes, as was the default.
     "older_search_token": "older read-only tokens of the {} query indexes";
+    /// Advice: in the last minute, commands waited for keys from a node's disk a fifth of the time.
+    "cache_too_small": "the cache of {} is too small";
     /// Advice: a `volatile` policy evicted keys before their expiry.
     "evictions": "{} evicts keys that expire";
     /// Advice: one key gets 1,000 calls per second and a quarter of its database's calls. Each node samples about 200

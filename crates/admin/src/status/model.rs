@@ -116,6 +116,8 @@ pub struct NodeSummary {
     pub disk_free_bytes: Option<u64>,
     /// The size of that volume.
     pub disk_total_bytes: Option<u64>,
+    /// Its data; `None` if that is unknown.
+    pub data: Option<super::NodeData>,
     /// Other machines can call the node without a secret or a certificate.
     pub unprotected: bool,
     /// Its files with stray keys, and with keys in which replicas differed.
@@ -294,6 +296,7 @@ impl ClusterStatus {
                 disk_stalled: status.is_some_and(|status| status.disk_stalled_ms.is_some()),
                 disk_free_bytes: status.and_then(|status| status.disk_free_bytes),
                 disk_total_bytes: status.and_then(|status| status.disk_total_bytes),
+                data: status.and_then(super::NodeData::of),
                 unprotected: status.is_some_and(|status| status.unprotected),
                 salvage: status.map(|status| status.salvage.clone()).unwrap_or_default(),
                 uptime_ms: status.map(|status| status.uptime_ms),

@@ -5,8 +5,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use meridian_engine::{Dialect, Plain, RdbItem, ReplayError};
-use meridian_rt::{Backoff, Retry};
-use meridian_topology::{BackupResult, ClusterMap, DatabaseId};
+use meridian_rt::{Backoff, Retry, machine, random};
+use meridian_topology::{
+    BackupResult, ClusterMap, DatabaseId, SLOT_COUNT, SlotRange, all_slots, have_slot, slot_count, slot_of,
+};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -24,8 +26,10 @@ use crate::{
     read::{FileReader, IN_PLACE_BYTES_MAX},
 };
 
-/// The replay may take this much memory, or as much as a quarter of the backup's file, which bounds the passes.
+/// The replay may take this much memory, or as much as a quarter of the backup's file, within an eighth of the machine's.
 const MEMORY_BYTES: u64 = 256 << 20;
+/// Each pass reads the whole backup. If more are needed, a test covers only some slots, chosen at random.
+const PASSES_MAX: usize = 9;
 /// How long a job waits for segments, in all. Followers get 30 s to upload entries that their leader lacks.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(2));
@@ -137,6 +141,9 @@ impl ArchiveTester<'_> {
             ));
         }
         let mut wanted = None;
+        let turn = random::next_u64();
+        let file_bytes = new.saved().bytes.max(previous.saved().bytes);
+        let memory_bytes = MEMORY_BYTES.max((file_bytes / 4).min(machine::memory_bytes() / 8));
         loop {
             let chain = Chain::trace(store, &self.catalog, previous, Cut::of(new)).await?;
             let broken = chain.broken.clone().map(|broken| (broken.kind, broken.reason));
@@ -149,13 +156,26 @@ impl ArchiveTester<'_> {
                 return Ok(ArchiveTest::Passed(Duration::ZERO));
             }
             if is_worth_trying {
+                let mut passes = Passes::new(&chain, memory_bytes);
+                let digester = Digester::new(new, passes.keep(PASSES_MAX, turn));
                 let wanted = match wanted {
                     Some(wanted) => wanted,
-                    None => *wanted.insert(digest_of_file(store, new).await?),
+                    None => *wanted.insert(digest_of_file(store, new, digester).await?),
                 };
                 let stopwatch = store.pace.stopwatch();
-                match digest_of_replay(store, &chain, new).await {
-                    Ok(found) if found == wanted => return Ok(ArchiveTest::Passed(stopwatch())),
+                match digest_of_replay(store, &chain, passes, digester).await {
+                    Ok(found) if found == wanted => {
+                        let tested = slot_count(&[digester.slots]);
+                        if digester.slots != all_slots() {
+                            let name = &new.saved().name;
+                            store.reporter.note(&format!(
+                                "the archive of {name} was tested in {tested} of {SLOT_COUNT} slots"
+                            ));
+                        }
+                        return Ok(ArchiveTest::Passed(
+                            stopwatch() * u32::from(SLOT_COUNT) / u32::from(tested),
+                        ));
+                    }
                     Ok(_) | Err(BackupError::Replay(_)) if broken.is_some() => {}
                     Ok(found) => return Ok(ArchiveTest::Failed(found.difference(wanted, previous))),
                     Err(error) => return Err(error),
@@ -198,6 +218,8 @@ impl DataDigest {
 #[derive(Clone, Copy)]
 struct Digester {
     digest: DataDigest,
+    /// The keys of other slots are left out. Slot 0 has the libraries and the catalog.
+    slots: SlotRange,
     db_index: u64,
     /// Data that has expired by this time is left out: a backup lacks it, while a replay awaits its record.
     time_ms: u64,
@@ -206,9 +228,15 @@ struct Digester {
 }
 
 impl Digester {
-    fn new(backup: &Base) -> Digester {
+    fn new(backup: &Base, slots: SlotRange) -> Digester {
         let has_libraries = backup.saved().shards.len() == 1;
-        Digester { digest: DataDigest::default(), db_index: 0, time_ms: backup.latest_ms(), has_libraries }
+        Digester {
+            digest: DataDigest::default(),
+            slots,
+            db_index: 0,
+            time_ms: backup.latest_ms(),
+            has_libraries,
+        }
     }
 
     fn add_all(self, items: impl Iterator<Item = RdbItem>, burst: &mut Burst) -> Digester {
@@ -219,6 +247,8 @@ impl Digester {
         let is_live = |expiry: Option<u64>| expiry.is_none_or(|at_ms| at_ms > self.time_ms);
         let hash = match item {
             RdbItem::Database(db_index) => return Digester { db_index, ..self },
+            RdbItem::Catalog(_) | RdbItem::Library(_) if self.slots.first.number() > 0 => return self,
+            RdbItem::Key { ref key, .. } if !have_slot(&[self.slots], slot_of(key)) => return self,
             RdbItem::Catalog(encoded) => Sha256::digest(encoded),
             RdbItem::Library(code) if self.has_libraries => Sha256::digest(code),
             RdbItem::Key { key, payload, expires_at } if is_live(expires_at) => {
@@ -242,8 +272,11 @@ impl Digester {
     }
 }
 
-async fn digest_of_file(store: &BackupStore, backup: &Base) -> Result<DataDigest, BackupError> {
-    let mut digester = Digester::new(backup);
+async fn digest_of_file(
+    store: &BackupStore,
+    backup: &Base,
+    mut digester: Digester,
+) -> Result<DataDigest, BackupError> {
     let saved = backup.saved();
     let mut throttle = ByteThrottle::new(0);
     let reader = FileReader { store, backup: &backup.backup.name, saved, in_pieces: false, copy_to: None };
@@ -260,11 +293,10 @@ async fn digest_of_file(store: &BackupStore, backup: &Base) -> Result<DataDigest
 async fn digest_of_replay(
     store: &BackupStore,
     chain: &Chain,
-    backup: &Base,
+    mut passes: Passes,
+    mut digester: Digester,
 ) -> Result<DataDigest, BackupError> {
-    let mut digester = Digester::new(backup);
     let mut throttle = ByteThrottle::new(0);
-    let mut passes = Passes::new(chain, MEMORY_BYTES.max(backup.saved().bytes / 4));
     while let Some((slots, replay)) = passes.next(store, chain, &mut throttle).await? {
         let add =
             move |burst: &mut Burst| digester.add_all(replay::items(slots, &replay, digester.time_ms), burst);

@@ -54,6 +54,13 @@ impl Passes {
         Passes { left: left.collect(), memory_bytes_max }
     }
 
+    /// Keeps at most `count` adjacent passes, which `turn` selects. Returns their slots.
+    pub(super) fn keep(&mut self, count: usize, turn: u64) -> SlotRange {
+        let first = (turn % self.left.len().div_ceil(count) as u64) as usize * count;
+        self.left = self.left.iter().copied().skip(first).take(count).collect();
+        SlotRange { first: self.left[self.left.len() - 1].first, last: self.left[0].last }
+    }
+
     /// Replays the next slots, in ascending order. A pass that exceeds the memory is split and begun again, unless it has
     /// only one slot.
     ///

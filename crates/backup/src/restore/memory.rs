@@ -4,6 +4,7 @@
 //! The [`Footprint`] of its keys must fit before the first write. Clients go on writing meanwhile, so a [`MemoryGuard`] reads
 //! the figures again and again, and stops the restore short of a limit.
 
+use meridian_topology::Limits;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -256,8 +257,10 @@ impl<'p> MemoryProbe<'p> {
             Some(_) => shards.iter().flat_map(|shard| holders(&map, *shard)).collect(),
             None => map.nodes.keys().copied().filter(|node| map.is_active(*node)).collect(),
         };
-        let nodes =
-            join_all(nodes.into_iter().map(|node| async move { Some((node, self.read_node(node).await?)) }));
+        let limits = database.and_then(|id| Some(&map.databases.get(&id)?.limits));
+        let nodes = join_all(
+            nodes.into_iter().map(|node| async move { Some((node, self.read_node(node, limits).await?)) }),
+        );
         let sizes = join_all(shards.into_iter().map(|shard| async move {
             let id = database?;
             let statistics = router.leader_statistics(shard, id).await?;
@@ -272,12 +275,12 @@ impl<'p> MemoryProbe<'p> {
         Reading { nodes, capacities, sizes: sizes.into_iter().flatten().collect() }
     }
 
-    async fn read_node(self, node: NodeId) -> Option<(NodeMemory, NodeCapacity)> {
+    async fn read_node(self, node: NodeId, limits: Option<&Limits>) -> Option<(NodeMemory, NodeCapacity)> {
         let silent = &self.reservations.silent;
         if silent.lock().get(&node).is_some_and(|since| since.elapsed() < SILENT_PERIOD) {
             return None;
         }
-        let memory = self.cluster.admin.node_memory(node).await;
+        let memory = self.cluster.admin.node_memory(node, limits).await;
         if memory.is_none() && silent.lock().insert(node, Instant::now()).is_none() {
             self.reporter
                 .note(&format!("warning: node {node} does not report its memory, which is not checked"));

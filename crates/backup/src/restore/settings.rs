@@ -151,7 +151,7 @@ impl Restore<'_> {
         for (name, value) in saved {
             let refusal = match present.get(name) {
                 Some(there) if there == value => continue,
-                _ if name == "maxmemory" => {
+                _ if name == "maxmemory" || name == "maxdata" => {
                     let reason = "it describes the machines of the backup; CONFIG SET sets it";
                     outcome.pass_over(&format!("{name}={value}"), reason);
                     continue;

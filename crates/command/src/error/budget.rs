@@ -24,6 +24,22 @@ impl ReplyError {
         ))
     }
 
+    /// The stored values that a command opens take more than `limit` bytes, besides the largest.
+    pub fn too_much_opened(limit: usize) -> ReplyError {
+        ReplyError::from_text(format!(
+            "ERR the command exceeds the limit of {limit} bytes for the values that it opens (an eighth of maxmemory): \
+             name fewer keys at a time"
+        ))
+    }
+
+    /// A command would add to a collection that takes more than `limit` bytes.
+    pub fn collection_too_large(limit: usize) -> ReplyError {
+        ReplyError::from_text(format!(
+            "OOM the key has reached the limit of {limit} bytes for one collection (an eighth of maxmemory): remove \
+             elements, or divide it into several keys"
+        ))
+    }
+
     /// The blocked commands of a database would keep more than `limit` bytes on a shard.
     pub fn too_much_blocked(limit: usize) -> ReplyError {
         ReplyError::from_text(format!(

@@ -10,7 +10,7 @@ use meridian_command::{
 };
 use meridian_topology::Feature;
 
-use super::{Admission, Admitted, Meter, REPLY_BYTES_MAX};
+use super::{Admission, Admitted, Meter, REPLY_BYTES_MAX, opened};
 use crate::{dispatch::is_local, keyspace::Reader, legacy, value::Amount};
 
 /// Base price of a command: dispatch and one key lookup.
@@ -77,6 +77,10 @@ pub(crate) fn admit<'r>(
 ) -> Result<Admitted, ReplyError> {
     let spec = command.spec();
     meter.scratch.set(0);
+    let counts_opened = meter.counts_opened();
+    if counts_opened && !is_nested {
+        meter.begin_opening();
+    }
     if !meter.is_enforced() || spec.is_internal() && command != C::RestorePiece {
         return Ok(Admitted(None));
     }
@@ -109,6 +113,10 @@ pub(crate) fn admit<'r>(
         Group::Scripting => return Ok(Admitted(None)),
         Group::Json => pay_json_arguments(meter, args)?,
         _ => {}
+    }
+    // A deletion frees each value before it loads the next, unless a trial keeps them.
+    if counts_opened && (is_nested || !matches!(command, C::Del | C::Unlink)) {
+        opened::admit(meter, &reader(), command, args)?;
     }
     Ok(Admitted(Some(Admission { is_light, is_write: spec.is_write(), arguments: args.len(), grown })))
 }

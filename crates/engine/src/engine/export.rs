@@ -192,12 +192,13 @@ impl Engine {
         keyspaces.map(Keyspace::rdb_version).fold(rdb::VERSION, u16::max)
     }
 
-    /// Begins a digest of the current state, with a sum for each key in the runs of slots in `detail`. The digest is
+    /// Begins a digest of the current state, with the keys of `slots` alone, and with a sum for each key in the runs of slots in `detail`. The digest is
     /// complete once all chunks of the export are [added](Digest::add_next). `number` is as for
     /// [`Engine::begin_copy`]; returns `None` if it is in use.
     pub fn begin_digest(
         &mut self,
         number: u64,
+        slots: SlotRange,
         detail: BTreeSet<(DatabaseId, u16)>,
     ) -> Option<(ExportHandle, Digest)> {
         let copying = ExportHandle {
@@ -206,7 +207,7 @@ impl Engine {
             expired_ms: self.time_ms,
             ..self.position(DatabaseId::DEFAULT)
         };
-        let is_begun = self.store.shared.walks.begin(number, Walk::of_keys());
+        let is_begun = self.store.shared.walks.begin(number, Walk::of_keys(slots));
         is_begun.then(|| (copying, Digest::begin(&self.store, &self.sessions, self.time_ms, detail)))
     }
 

@@ -57,9 +57,13 @@ struct Account {
 impl Account {
     /// Whether the database's next command is deferred, after `entry_work` units of all databases in the entry.
     #[inline]
-    fn must_wait(&self, call: &Record<'_>, limits: &CommandLimits, pause: Pause, entry_work: u64) -> bool {
+    fn must_wait(&self, call: &Record<'_>, meter: &Meter, pause: Pause, entry_work: u64) -> bool {
+        let limits = &meter.limits();
         let is_crowded = pause.is_throttled || entry_work > limits.work;
-        self.spent.fills_batch(limits) || is_crowded && !passes(call) || pause.rests && !passes_rest(call)
+        self.spent.fills_batch(limits)
+            || meter.has_opened_enough()
+            || is_crowded && !passes(call)
+            || pause.rests && !passes_rest(call)
     }
 }
 
@@ -189,7 +193,8 @@ impl Engine {
         let pause = shared.throttle.pause_of(id);
         let account = run.account(id);
         let account = &mut run.databases[account];
-        let mut writer = Writer::new(database, shared, &run.random, &run.meter, self.time_ms);
+        let meter = &run.meter;
+        let mut writer = Writer::new(database, shared, &run.random, meter, self.time_ms);
         let elsewhere =
             if defers { None } else { redirect::target(format, head, writer.ownership(), commands) };
         let mut observed = trace::begin(self.observer.as_deref(), &run.meter, head.database, true);
@@ -206,7 +211,7 @@ impl Engine {
             let (pass, call) = unfenced.as_ref().map_or((None, &call), |(pass, call)| (Some(pass), call));
             let origin = origin_of(head, count);
             writer.done_by(origin);
-            defers |= may_defer && elsewhere.is_none() && account.must_wait(call, &limits, pause, run.work);
+            defers |= may_defer && elsewhere.is_none() && account.must_wait(call, meter, pause, run.work);
             if defers {
                 deferred::put(replies, 1);
                 continue;
@@ -236,8 +241,7 @@ impl Engine {
             account.spent.add(spent);
             run.work = run.work.saturating_add(spent.work);
         }
-        let progress = writer.ownership().progress();
-        writer.chain().add_number(progress << 2 | u64::from(defers) << 1 | u64::from(elsewhere.is_some()));
+        hash_outcome(&mut writer, defers, elsewhere.is_some());
         if count != head.count {
             return Err(CorruptEntry::Malformed);
         }
@@ -248,6 +252,13 @@ impl Engine {
         }
         Ok(())
     }
+}
+
+/// Adds to the rolling hash how a section has ended.
+#[inline]
+fn hash_outcome(writer: &mut Writer<'_>, defers: bool, is_redirected: bool) {
+    let progress = writer.ownership().progress();
+    writer.chain().add_number(progress << 2 | u64::from(defers) << 1 | u64::from(is_redirected));
 }
 
 /// Serves the clients that a command has woken, and adds their work to `spent`. They share a separate budget.

@@ -7,7 +7,7 @@ use meridian_topology::{DatabaseId, Rows};
 use super::Engine;
 use crate::{
     entry::Entry,
-    keyspace::CacheUse,
+    keyspace::{CacheTerms, CacheUse},
     lazy_free::LazyFree,
     local::Local,
     snapshot::Walk,
@@ -31,9 +31,19 @@ impl Engine {
         self.store.cache_use()
     }
 
-    /// Bytes of the resident keys of the databases that may leave memory. Visits all databases.
+    /// The part of [`Engine::data_bytes`] that may leave memory, or has: the keys of databases that evict nothing. Takes constant time.
     pub fn spillable_bytes(&self) -> usize {
         self.store.spillable_bytes()
+    }
+
+    /// How many rows with keys were read from the tree for commands.
+    pub fn disk_reads(&self) -> u64 {
+        self.store.view().map_or(0, |view| view.reads(None))
+    }
+
+    /// Sets how the next calls of [`Engine::trim_cache`] choose. Without it, all keys may leave, and any database may return.
+    pub fn set_cache_terms(&mut self, terms: CacheTerms) {
+        self.store.set_cache_terms(terms);
     }
 
     /// The spaces that hold keys, each with its counted bytes. Visits all databases.
@@ -57,15 +67,17 @@ impl Engine {
 
     /// The rows that the declared keys of these commands may need; `None` if there are none.
     pub fn plan_fetch(&self, database: DatabaseId, commands: &[u8]) -> Option<Fetch> {
-        Fetch::plan(&self.store, [(database, commands)].into_iter())
+        Fetch::plan(&self.store, [(database, commands)].into_iter(), None)
     }
 
-    /// Like [`Engine::plan_fetch`], for the commands of an entry.
+    /// Like [`Engine::plan_fetch`], for the commands of an entry and the keys that it will reclaim.
     pub fn plan_fetch_for_entry(&self, entry: &[u8]) -> Option<Fetch> {
         let entry = Entry::parse(entry).ok()?;
         let mut sections = entry.sections();
         let sections = std::iter::from_fn(|| sections.next().ok().flatten());
-        Fetch::plan(&self.store, sections.map(|(head, commands)| (head.database, commands)))
+        let now_ms = entry.header.time_ms.max(self.time_ms);
+        let reclaimed = (now_ms, super::reclaim_budget(now_ms - self.time_ms));
+        Fetch::plan(&self.store, sections.map(|(head, commands)| (head.database, commands)), Some(reclaimed))
     }
 
     /// Takes fetched rows as loans, unless their view has been replaced, or their locations have been loaded or changed.

@@ -68,7 +68,7 @@ fn without_a_policy_none_goes() {
     let mut leader = Leader::new("noeviction");
     leader.set("key");
     assert!(leader.choose(&mut Evictor::new(1), 10).is_empty());
-    assert_eq!(leader.engine.memory_limit(), MemoryLimit { bytes: None, policy: None });
+    assert_eq!(leader.engine.memory_limit(), MemoryLimit { bytes: None, data_bytes: None, policy: None });
 }
 
 #[test]

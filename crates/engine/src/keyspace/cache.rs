@@ -1,7 +1,10 @@
 //! Manages the keys in the memory of a spilled replica as a cache: it admits loans, and a clock hand drops idle clean keys.
 //!
 //! Only databases without an eviction policy leave memory, because eviction samples the resident keys. A spilled database that
-//! gets a policy is loaded again.
+//! gets a policy is loaded again, if it fits.
+//!
+//! Keys in recent use leave only the database with the most clean bytes, so a tenant that scans displaces its own keys once it
+//! has more than its neighbours. Stale keys leave every database.
 
 use std::{
     cmp::Reverse,
@@ -19,6 +22,8 @@ use crate::spill::View;
 
 /// The hand compares the idle times of this many keys at once.
 const WINDOW: usize = 32;
+/// A key is stale after this many seconds without an access.
+const STALE_S: u32 = 60;
 
 /// The memory of a replica's keys, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, AddAssign, SubAssign)]
@@ -31,6 +36,35 @@ pub struct CacheUse {
     pub dirty: usize,
     /// Not memory: the keys that only the tree has.
     pub cold: usize,
+    /// The memory besides `resident` that no trimming frees, such as that of indexes.
+    pub other: usize,
+}
+
+/// What the node allows the cache of a spilled replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CacheTerms {
+    /// Another replica has more clean keys, so this one drops only stale keys.
+    pub keeps_recent: bool,
+    /// The databases that must stay in memory fit into it.
+    pub has_room_to_return: bool,
+}
+
+/// Where the keys of a database may lie.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Residence {
+    Anywhere,
+    /// In memory while the shard has an eviction policy, because the database has no limit of its own.
+    ByShard,
+    Memory,
+}
+
+/// The clean keys of a window that leave memory.
+#[derive(Clone, Copy)]
+enum Victims {
+    Stale,
+    /// The idlest quarter.
+    Idlest,
+    All,
 }
 
 /// The state of a replica that has spilled.
@@ -43,18 +77,42 @@ pub(super) struct Spill {
     databases: BTreeMap<u32, CacheUse>,
     /// The databases with clean keys.
     with_clean: BTreeSet<u32>,
+    /// The same, ordered by their clean bytes.
+    by_clean: BTreeSet<(usize, u32)>,
     /// The spilled databases that have an eviction policy, each with the location at which its loading goes on.
     returning: BTreeMap<u32, KeyLocation>,
     /// The shard's eviction policy, as of which all this was counted.
     policy: Option<Policy>,
-    hand: (u32, u8, KeyLocation),
+    /// The position of the hand in each database in which it is on its way.
+    hands: BTreeMap<u32, (u8, KeyLocation)>,
+    /// The database at which the search for stale keys goes on.
+    turn: u32,
+    terms: CacheTerms,
+}
+
+impl Database {
+    pub(super) fn residence(&self) -> Residence {
+        match self.own_settings() {
+            Some(own) if own.eviction().is_some() => Residence::Memory,
+            Some(own) if own.maxmemory != 0 => Residence::Anywhere,
+            _ => Residence::ByShard,
+        }
+    }
+
+    /// The counted bytes of the keys that only the tree has.
+    pub(crate) fn cold_bytes(&self) -> usize {
+        self.keyspaces().map(|(_, keyspace)| keyspace.cold_bytes()).sum()
+    }
 }
 
 impl StoreContext {
     /// Whether a database's keys stay in memory.
     pub(super) fn stays(&self, database: &Database) -> bool {
-        let own = database.own_settings().unwrap_or_default();
-        own.eviction().is_some() || own.maxmemory == 0 && self.settings.eviction().is_some()
+        match database.residence() {
+            Residence::Anywhere => false,
+            Residence::ByShard => self.settings.eviction().is_some(),
+            Residence::Memory => true,
+        }
     }
 }
 
@@ -81,7 +139,10 @@ impl Store {
             with_clean: BTreeSet::new(),
             returning: BTreeMap::new(),
             policy: None,
-            hand: Default::default(),
+            by_clean: BTreeSet::new(),
+            hands: BTreeMap::new(),
+            turn: 0,
+            terms: CacheTerms { keeps_recent: false, has_room_to_return: true },
         }));
         self.count_cache();
     }
@@ -90,16 +151,19 @@ impl Store {
     pub(crate) fn cache_use(&self) -> CacheUse {
         match &self.shared.spill {
             Some(spill) => {
-                CacheUse { resident: spill.total.resident + spill.view.loan_bytes(), ..spill.total }
+                let resident = spill.total.resident + spill.view.loan_bytes();
+                CacheUse { resident, other: self.other_bytes(), ..spill.total }
             }
             None => CacheUse { resident: self.size().bytes, ..CacheUse::default() },
         }
     }
 
-    /// See [`crate::Engine::spillable_bytes`].
-    pub(crate) fn spillable_bytes(&self) -> usize {
-        let databases = self.databases.values().filter(|database| !self.shared.stays(database));
-        databases.flat_map(Database::keyspaces).map(|(_, keyspace)| keyspace.resident_bytes()).sum()
+    /// See [`crate::Engine::set_cache_terms`].
+    pub(crate) fn set_cache_terms(&mut self, terms: CacheTerms) {
+        let Some(spill) = &mut self.shared.spill else { return };
+        if std::mem::replace(&mut spill.terms, terms).has_room_to_return != terms.has_room_to_return {
+            self.count_cache();
+        }
     }
 
     /// Updates the expiry indexes and the cache's counts for the databases that were written to.
@@ -133,21 +197,36 @@ impl Store {
             let resident = keyspace.resident_bytes();
             used += match &keyspace.cold {
                 Some(cold) => {
-                    is_returning = stays;
+                    is_returning = stays && spill.terms.has_room_to_return;
                     let marks = (cold.dirty.len() + cold.sealed.len()) * KEY_BYTES;
-                    let clean = if stays { 0 } else { cold.clean_bytes };
+                    let clean = if is_returning { 0 } else { cold.clean_bytes };
                     let dirty = resident - cold.clean_bytes + marks;
-                    CacheUse { resident: resident + marks, clean, dirty, cold: cold.cold_bytes }
+                    CacheUse {
+                        resident: resident + marks,
+                        clean,
+                        dirty,
+                        cold: keyspace.cold_bytes(),
+                        other: 0,
+                    }
                 }
                 None => CacheUse { resident, dirty: if stays { 0 } else { resident }, ..CacheUse::default() },
             };
         }
         spill.total += used;
-        spill.total -= spill.databases.insert(id, used).unwrap_or_default();
-        if used.clean > 0 {
-            spill.with_clean.insert(id);
-        } else {
-            spill.with_clean.remove(&id);
+        let before = spill.databases.insert(id, used).unwrap_or_default();
+        spill.total -= before;
+        if used.clean != before.clean {
+            spill.by_clean.remove(&(before.clean, id));
+            if used.clean > 0 {
+                spill.by_clean.insert((used.clean, id));
+                spill.with_clean.insert(id);
+            } else {
+                spill.with_clean.remove(&id);
+                spill.hands.remove(&id);
+            }
+        }
+        if used.cold != before.cold {
+            self.used.note(database);
         }
         if is_returning {
             spill.returning.entry(id).or_default();
@@ -181,44 +260,61 @@ impl Store {
         }
     }
 
-    /// Moves the hand over one window, and drops its idlest clean keys. Returns false if no more need to be dropped, or can be.
+    /// Drops some stale keys of the next database, and the idlest of the largest. Returns false if no more need to be dropped, or
+    /// can be.
     fn drop_idle(&mut self, bytes_max: usize, now_ms: u64) -> bool {
         let Some(spill) = &mut self.shared.spill else { return false };
         let excess = spill.total.resident.saturating_sub(bytes_max);
-        let next = spill.with_clean.range(spill.hand.0..).next().or(spill.with_clean.first());
-        let Some(database) = next.and_then(|id| self.databases.get_mut(id)) else { return false };
-        if excess == 0 {
+        let next = spill.with_clean.range(spill.turn..).next().or(spill.with_clean.first());
+        let (Some(&next), Some(&(_, largest)), 1..) = (next, spill.by_clean.last(), excess) else {
             return false;
+        };
+        spill.turn = next.wrapping_add(1);
+        if spill.terms.keeps_recent {
+            return self.move_hand(next, Victims::Stale, now_ms) > 0;
         }
-        let id = database.id;
-        let (_, first_index, from) = if id == spill.hand.0 { spill.hand } else { Default::default() };
+        let victims = if excess >= spill.total.clean { Victims::All } else { Victims::Idlest };
+        if next == largest || self.move_hand(next, Victims::Stale, now_ms) == 0 {
+            self.move_hand(largest, victims, now_ms);
+        }
+        true
+    }
+
+    /// Moves a database's hand over one window, and drops some of its clean keys. Returns how many.
+    fn move_hand(&mut self, id: u32, victims: Victims, now_ms: u64) -> usize {
+        let (Some(spill), Some(database)) = (&mut self.shared.spill, self.databases.get_mut(&id)) else {
+            return 0;
+        };
+        let (first_index, from) = spill.hands.remove(&id).unwrap_or_default();
         let access = database.access.clone().unwrap_or_else(|| self.shared.access.clone());
         let found = database.all_keyspaces_mut().find(|(db_index, keyspace)| {
             *db_index >= first_index && keyspace.cold.as_ref().is_some_and(|cold| cold.clean_bytes > 0)
         });
-        let Some((db_index, keyspace)) = found else {
-            spill.hand = (id.wrapping_add(1), 0, KeyLocation::default());
-            return true;
-        };
+        let Some((db_index, keyspace)) = found else { return 0 };
         let from = if db_index == first_index { from } else { KeyLocation::default() };
         let mut resident = keyspace.resident_from(local(), from);
         let window = resident.by_ref().take(WINDOW).filter(|(place, _)| keyspace.is_clean(*place));
         let mut window: Vec<_> =
             window.map(|(place, record)| (Reverse(access.idle_s(local(), record, now_ms)), place)).collect();
-        spill.hand = match resident.next() {
-            Some((place, _)) => (id, db_index, place),
-            None => (id, db_index + 1, KeyLocation::default()),
+        let hand = match resident.next() {
+            Some((place, _)) => (db_index, place),
+            None => (db_index + 1, KeyLocation::default()),
         };
+        spill.hands.insert(id, hand);
         drop(resident);
         window.sort_unstable();
-        let count = if excess >= spill.total.clean { WINDOW } else { window.len().div_ceil(4) };
+        let count = match victims {
+            Victims::Stale => window.partition_point(|(Reverse(idle_s), _)| *idle_s >= Some(STALE_S)),
+            Victims::Idlest => window.len().div_ceil(4),
+            Victims::All => window.len(),
+        };
         for (_, place) in window.into_iter().take(count) {
             if keyspace.in_table(place).next().is_some() {
                 keyspace.unload(place, &mut self.shared.lazy_free);
             }
         }
         self.count_cache_of(id);
-        true
+        count
     }
 
     /// Loads some keys of a database that must return to memory. Returns false if that has to wait, or none must.

@@ -14,7 +14,7 @@ use std::{
 
 use meridian_topology::Slot;
 
-use super::{KeyLocation, Keyspace, Position, StoredKey, Table, horizon::Horizon, loans::Loans};
+use super::{Dues, KeyLocation, Keyspace, Position, StoredKey, Table, dues, horizon::Horizon, loans::Loans};
 use crate::{
     budget::tally,
     lazy_free::LazyFree,
@@ -88,7 +88,8 @@ impl ColdKeys {
     fn loan(&self, place: KeyLocation, fetch: impl FnOnce() -> Loan) -> &Loan {
         self.loans.cell(place).get_or_init(|| {
             let loan = fetch();
-            self.view.note_loan(self.database, KEY_BYTES + loan.bytes + loan.records.len() * KEY_BYTES);
+            let bytes = KEY_BYTES + loan.bytes + loan.records.len() * KEY_BYTES;
+            self.view.note_loan(self.database, bytes, !loan.records.is_empty());
             loan
         })
     }
@@ -135,6 +136,26 @@ impl Keyspace {
     fn borrow(&self, place: KeyLocation) -> &[StoredKey] {
         let Some(cold) = self.cold_at(place) else { return &[] };
         &cold.loan(place, || cold.view.load(cold.space, place)).records
+    }
+
+    /// Looks at a key, even an expired one. Unlike [`Keyspace::get`], this keeps no cold value in memory.
+    pub(super) fn glance<R>(
+        &self,
+        place: KeyLocation,
+        key: &[u8],
+        look: impl FnOnce(&StoredKey) -> R,
+    ) -> Option<R> {
+        match self.cold_at(place) {
+            Some(cold) if cold.loans.cell(place).get().is_none() => {
+                cold.view.load(cold.space, place).records.iter().find(|record| record.key() == key).map(look)
+            }
+            _ => self.get(place, key).map(look),
+        }
+    }
+
+    /// The expiry times of a key, at a [glance](Keyspace::glance); `None` if it is absent.
+    pub(super) fn dues_of(&self, place: KeyLocation, key: &[u8]) -> Option<Dues> {
+        self.glance(place, key, dues)
     }
 
     /// The number of its space, if a lookup at this location would read the tree.
@@ -261,6 +282,13 @@ impl Keyspace {
     pub(super) fn resident_bytes(&self) -> usize {
         let cold_bytes = self.cold.as_ref().map_or(0, |cold| cold.cold_bytes);
         self.record_bytes().bytes(local()) + self.keys * KEY_BYTES - cold_bytes
+    }
+
+    /// The counted bytes of the keys that only the tree has, with about their share of the expiry indexes.
+    pub(super) fn cold_bytes(&self) -> usize {
+        let cold = self.cold.as_ref().map_or(0, |cold| cold.cold_bytes);
+        let all = (cold + self.resident_bytes()).max(1);
+        cold + (self.expiry_bytes() as u128 * cold as u128 / all as u128) as usize
     }
 
     /// Forgets the tree. All keys and all entries of the expiry indexes must be in memory.

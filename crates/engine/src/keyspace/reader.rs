@@ -24,7 +24,7 @@ use super::{
     StoreContext, StoredKey, Visited, prefetch_keys,
 };
 use crate::{
-    budget::{Meter, tally},
+    budget::{Meter, opened::Identity, tally},
     effect::{Effect, EventClass, KeyAt, is_wanted},
     local::Local,
     random::Random,
@@ -318,6 +318,13 @@ impl<'a> Reader<'a> {
         self.lookup(key).filter(|record| self.is_visible(record))
     }
 
+    /// Like [`Reader::peek`], but keeps no cold value in memory, so it suits any number of keys.
+    pub(crate) fn glance<R>(&self, key: &[u8], look: impl FnOnce(&StoredKey) -> R) -> Option<R> {
+        tally::charge(Placing::price(key));
+        let look = |record: &StoredKey| self.is_visible(record).then(|| look(record));
+        self.keyspace()?.glance(self.shared.placing.of(key), key, look).flatten()
+    }
+
     /// A key, even an expired one, if this replica has it in memory.
     pub(crate) fn resident(&self, local: Local, key: &[u8]) -> Option<&'a StoredKey> {
         self.keyspace()?.resident_at(local, self.shared.placing.of(key)).find(|record| record.key() == key)
@@ -326,6 +333,12 @@ impl<'a> Reader<'a> {
     /// A key of a numbered database, even an expired one.
     pub(crate) fn stored(&self, db_index: u8, key: &[u8]) -> Option<&'a StoredKey> {
         self.database?.stored(db_index, self.shared.placing.of(key), key)
+    }
+
+    /// Like [`Reader::stored`], with the identity under which the key counts as [opened](crate::budget::opened).
+    pub(crate) fn identified(&self, db_index: u8, key: &[u8]) -> Option<(Identity, &'a StoredKey)> {
+        let place = self.shared.placing.of(key);
+        Some(((self.id, db_index, place), self.database?.stored(db_index, place, key)?))
     }
 
     /// See [`Placing::identity`](super::Placing::identity).

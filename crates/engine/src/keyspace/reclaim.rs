@@ -12,7 +12,7 @@ use super::{
     before_change::Cause, dues, prefetch::look_at,
 };
 use crate::{
-    budget::tally,
+    budget::{CommandLimits, opened, tally},
     effect::{Effect, EventClass, KeyAt},
     value::ValueRef,
 };
@@ -35,6 +35,8 @@ impl Store {
     /// key stays, and so do the later ones of its numbered database: passing over them would have no bound.
     pub(crate) fn reclaim(&mut self, now_ms: u64, budget: usize) {
         let mut left = budget;
+        // A cold key is loaded to be reclaimed.
+        let mut bytes_left = CommandLimits::opened_max(&self.shared.settings);
         for kind in [KEYS, PARTS] {
             while left > 0 {
                 let is_held = |due: &Due| self.holds(due);
@@ -47,6 +49,15 @@ impl Store {
                 let keyspace = |due: &Due| self.databases.get(&due.database)?.keyspace(due.db_index);
                 look_at(due.iter().filter_map(|due| Some((keyspace(due)?, due.place))));
                 for &due in &due {
+                    if bytes_left == 0 {
+                        left = 0;
+                        break;
+                    } else if bytes_left != usize::MAX
+                        && let Some(database) = self.databases.get(&due.database)
+                    {
+                        let bytes = database.stored_at(due.db_index, due.place).map(opened::bytes_of).sum();
+                        bytes_left = bytes_left.saturating_sub(bytes);
+                    }
                     let done = match self.databases.get_mut(&due.database) {
                         Some(database) => {
                             self.shared.changes.enter(database, now_ms);

@@ -20,8 +20,10 @@ pub struct Size {
 }
 
 impl Size {
-    fn of(database: &Database, shared: &StoreContext, local: Local) -> Size {
+    /// Also returns the bytes of the keys alone.
+    fn of(database: &Database, shared: &StoreContext, local: Local) -> (Size, usize) {
         let mut size = Size::default();
+        let mut key_bytes = 0;
         let scripts = shared.scripts.of(database.id);
         size.bytes = scripts.map_or(0, |scripts| scripts.generated_bytes(local));
         // The default database has no limit of its own, and the node's `maxmemory` does not count these parts of it.
@@ -33,12 +35,13 @@ impl Size {
             shared.catalogs.settle(database.id, database.keyspace(0).map_or(0, Keyspace::keys), local);
         for db_index in 0..DB_COUNT {
             let Some(keyspace) = database.keyspace(db_index) else { continue };
-            size.bytes +=
+            key_bytes +=
                 (keyspace.record_bytes() + keyspace.table_bytes()).bytes(local) + keyspace.expiry_bytes();
             size.keys += keyspace.keys();
             size.expiring += keyspace.expiring();
         }
-        size
+        size.bytes += key_bytes;
+        (size, key_bytes)
     }
 
     fn replace(&mut self, old: Size, new: Size) {
@@ -71,11 +74,15 @@ fn run_bytes(database: &Database, bytes: usize, local: Local) -> Vec<u64> {
     runs.into_iter().map(|run| (run as f64 * factor) as u64).collect()
 }
 
+/// Bytes of keys, by the [`Residence`](super::cache::Residence) of their database.
+type KeyBytes = [usize; 3];
+
 /// The sizes as of the last entry.
 #[derive(Debug, Default)]
 pub(crate) struct Sizes {
     total: Size,
     databases: BTreeMap<u32, Size>,
+    key_bytes: KeyBytes,
     /// Databases that exceed their own memory limit.
     over: BTreeSet<u32>,
     /// Databases that have had a slot move.
@@ -129,7 +136,12 @@ impl Store {
             let Some(database) = self.databases.get_mut(&id) else { continue };
             database.revision = self.shared.revision;
             self.used.note(database);
-            let size = Size::of(database, &self.shared, local);
+            let (size, bytes) = Size::of(database, &self.shared, local);
+            let residence = database.residence() as usize;
+            let (old_residence, old_bytes) =
+                std::mem::replace(&mut database.counted_keys, (residence, bytes));
+            self.sizes.key_bytes[old_residence] -= old_bytes;
+            self.sizes.key_bytes[residence] += bytes;
             let old = self.sizes.databases.insert(id, size).unwrap_or_default();
             self.sizes.total.replace(old, size);
             if !database.ownership.is_pristine() {
@@ -211,6 +223,17 @@ impl Store {
     /// The total size of all databases.
     pub(crate) fn size(&self) -> Size {
         Size { bytes: size_of::<Store>() + self.sizes.total.bytes, ..self.sizes.total }
+    }
+
+    /// The part of [`Store::size`] that may leave memory.
+    pub(crate) fn spillable_bytes(&self) -> usize {
+        let [anywhere, by_shard, _] = self.sizes.key_bytes;
+        anywhere + if self.shared.settings.eviction().is_none() { by_shard } else { 0 }
+    }
+
+    /// The part of [`Store::size`] that is not keys: scripts, indexes, users and stored replies.
+    pub(super) fn other_bytes(&self) -> usize {
+        self.size().bytes - self.sizes.key_bytes.iter().sum::<usize>()
     }
 
     /// The size of each database that has ever held data.

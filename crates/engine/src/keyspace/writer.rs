@@ -254,6 +254,15 @@ impl<'a> Writer<'a> {
         self.position(key).is_some()
     }
 
+    /// Like [`Writer::exists`], but a cold key stays on disk unless it must be reclaimed. It suits any number of keys.
+    pub(crate) fn probe(&mut self, key: Key<'_>) -> bool {
+        let keyspace = self.database.keyspace(self.db_index);
+        let Some(dues) = keyspace.and_then(|keyspace| keyspace.dues_of(key.place, key.bytes)) else {
+            return false;
+        };
+        dues.into_iter().flatten().all(|at_ms| at_ms > self.expired_ms()) || self.exists(key)
+    }
+
     /// A key's string value; `WRONGTYPE` if it holds another type.
     pub(crate) fn string(&mut self, key: Key<'_>) -> Result<Option<&[u8]>, ReplyError> {
         match self.find(key).map(StoredKey::value) {
@@ -616,7 +625,10 @@ impl<'a> Writer<'a> {
     pub(crate) fn delete(&mut self, key: Key<'_>) -> bool {
         self.try_replace(key);
         let Some(record) = self.take(key) else { return false };
-        self.shared.lazy_free.add(record);
+        // The cold values of one command may exceed the memory, so only the first waits for the end of the entry.
+        if self.shared.spill.is_none() || self.shared.lazy_free.is_empty() || !self.meter.counts_opened() {
+            self.shared.lazy_free.add(record);
+        }
         true
     }
 

@@ -132,6 +132,11 @@ impl Restorer {
         self.store.spill_to(View::new(rows));
     }
 
+    /// As [`Engine::memory_limit`], from the first chunk on.
+    pub fn memory_limit(&self) -> crate::MemoryLimit {
+        crate::MemoryLimit::of(&self.store.shared.settings)
+    }
+
     /// Bytes of the keys that were restored into memory since the last [`Restorer::write_rows`].
     pub fn new_bytes(&self) -> usize {
         self.new_bytes

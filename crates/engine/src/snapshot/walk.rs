@@ -14,7 +14,7 @@ use std::{
     sync::Arc,
 };
 
-use meridian_topology::{SLOT_COUNT, Slot};
+use meridian_topology::{SLOT_COUNT, Slot, SlotRange, all_slots};
 
 use meridian_topology::{DatabaseId, OwnedBytes};
 
@@ -37,6 +37,8 @@ use crate::{
 pub(crate) struct Walk {
     /// If set, only this database is written.
     only: Option<u32>,
+    /// Only these slots are written.
+    slots: SlotRange,
     /// Whether this is an export: only keys are written, and large records are left to the caller.
     is_copy: bool,
     /// The first unwritten location in the live keyspaces; `None` once all are written.
@@ -253,13 +255,14 @@ impl Walk {
     }
 
     /// Starts an export of the keys of all databases. Its large records must be taken separately too.
-    pub(crate) fn of_keys() -> Walk {
-        Walk { is_copy: true, ..Walk::from(Spot::beginning(0, 0)) }.in_pieces()
+    pub(crate) fn of_keys(slots: SlotRange) -> Walk {
+        Walk { slots, is_copy: true, ..Walk::from(Spot::beginning(0, 0)) }.in_pieces()
     }
 
     fn from(position: Spot) -> Walk {
         Walk {
             only: None,
+            slots: all_slots(),
             is_copy: false,
             position: Some(position),
             answers: RecordsSnapshot::default(),
@@ -296,7 +299,8 @@ impl Walk {
             .zip(local)
             .and_then(|(keyspace, local)| Some((keyspace.space(local)?, keyspace.is_sealed(local, place))));
         let is_wanted = spilled.map_or(!self.is_of_tree, |(_, is_sealed)| is_sealed);
-        if !is_wanted || self.only.is_some_and(|only| only != database) {
+        let is_in_range = (self.slots.first..=self.slots.last).contains(&place.slot);
+        if !is_wanted || !is_in_range || self.only.is_some_and(|only| only != database) {
             return;
         }
         let db_index = self.original(database, db_index);
@@ -486,7 +490,7 @@ impl Walk {
         } else if self.is_of_tree {
             None
         } else {
-            walk_run(chunk, keyspace, at, &self.ahead, &mut self.large, budget)
+            walk_run(chunk, keyspace, self.slots, at, &self.ahead, &mut self.large, budget)
         }
     }
 }
@@ -505,12 +509,14 @@ fn next_keyspace(databases: &BTreeMap<u32, Database>, database: u32, db_index: u
 fn walk_run(
     chunk: &mut Vec<u8>,
     keyspace: &Keyspace,
+    slots: SlotRange,
     at: &mut Spot,
     ahead: &BTreeSet<Spot>,
     large: &mut Option<VecDeque<LargeRecord>>,
     budget: usize,
 ) -> Option<Extent> {
-    let Some(keys) = keyspace.slots_from(Slot::new(at.slot)?).next() else {
+    let next = keyspace.slots_from(Slot::new(at.slot)?.max(slots.first)).next();
+    let Some(keys) = next.filter(|keys| keys.slot <= slots.last) else {
         *at = Spot { slot: SLOT_COUNT, hash: 0, ..*at };
         return None;
     };

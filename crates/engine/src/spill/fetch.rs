@@ -5,12 +5,14 @@ use meridian_topology::DatabaseId;
 
 use super::{Loan, View, unless_unreadable};
 use crate::{
-    keyspace::{KeyLocation, Store},
+    keyspace::{Database, KeyLocation, Store},
     local::Local,
 };
 
 /// A fetch ends after this many bytes of keys. The others are read when they are needed.
 const FETCHED_BYTES_MAX: usize = 16 << 20;
+/// Fewer rows are not worth a thread.
+const PART_ROWS_MIN: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Wanted {
@@ -32,30 +34,44 @@ pub struct Fetch {
 pub struct FetchedRows {
     view: View,
     loans: Vec<(Wanted, Loan)>,
+    has_skipped: bool,
 }
 
 impl Fetch {
-    /// `None` if the commands declare no key that may be cold.
+    /// `None` if no key is needed that may be cold. `reclaimed` has the time and the number of expired keys that are needed too.
     pub(crate) fn plan<'c>(
         store: &Store,
         batches: impl Iterator<Item = (DatabaseId, &'c [u8])>,
+        reclaimed: Option<(u64, usize)>,
     ) -> Option<Fetch> {
         let view = store.view()?;
         let mut wanted = Vec::new();
+        let mut want = |database: &Database, db_index: u8, place: KeyLocation| {
+            let space =
+                database.keyspace(db_index).and_then(|keys| keys.space_to_fetch(Local::of(store), place));
+            wanted.extend(space.map(|space| Wanted { space, place, database: database.id(), db_index }));
+        };
         for (DatabaseId(id), commands) in batches {
             let Some(database) = store.databases.get(&id) else { continue };
             for call in Records::new(commands).map_while(Result::ok) {
-                let db_index = call.head.db_index;
-                let Some(keyspace) = database.keyspace(db_index) else { continue };
-                wanted.extend(call.keys().into_iter().filter_map(|key| {
-                    let place = store.shared.placing.of(key);
-                    Some(Wanted {
-                        space: keyspace.space_to_fetch(Local::of(store), place)?,
-                        place,
-                        database: id,
-                        db_index,
-                    })
-                }));
+                let mut want = |key: &[u8]| want(database, call.head.db_index, store.shared.placing.of(key));
+                // Most commands have one key, which needs no list.
+                if call.head.command.spec().single_key() == Some(1) {
+                    call.args().get(0).inspect(|key| want(key));
+                    continue;
+                }
+                for key in call.keys() {
+                    want(key);
+                }
+            }
+        }
+        if let Some((now_ms, count)) = reclaimed {
+            let indexes = store.shared.expiries.iter().filter(|index| index.may_be_due(now_ms));
+            for due in indexes.flat_map(|index| index.due(now_ms)).take(count) {
+                store
+                    .databases
+                    .get(&due.database)
+                    .inspect(|database| want(database, due.db_index, due.place));
             }
         }
         wanted.sort_unstable();
@@ -63,24 +79,54 @@ impl Fetch {
         (!wanted.is_empty()).then(|| Fetch { view: view.clone(), wanted })
     }
 
+    /// Divides it into at most `count` parts, which can wait for the disk at the same time.
+    pub fn split(self, count: usize) -> Vec<Fetch> {
+        let size = self.wanted.len().div_ceil(count.max(1)).max(PART_ROWS_MIN);
+        self.wanted
+            .chunks(size)
+            .map(|part| Fetch { view: self.view.clone(), wanted: part.to_vec() })
+            .collect()
+    }
+
     /// Reads the rows, and waits for the disk. After a failed read, the engine answers nothing any more.
     pub fn run(self) -> FetchedRows {
+        self.run_within(usize::MAX)
+    }
+
+    /// Like [`Fetch::run`], but skips the values of more than `value_bytes_max`.
+    pub fn run_within(self, value_bytes_max: usize) -> FetchedRows {
         let Fetch { view, wanted } = self;
         let mut loans = Vec::new();
         let mut bytes = 0;
+        let mut has_skipped = false;
         for wanted in wanted {
-            let Some(loan) = unless_unreadable(|| view.load(wanted.space, wanted.place)) else { break };
+            let load = || view.load_within(wanted.space, wanted.place, value_bytes_max);
+            let Some(loan) = unless_unreadable(load) else { break };
+            let Some(loan) = loan else {
+                has_skipped = true;
+                continue;
+            };
             bytes += loan.bytes;
             loans.push((wanted, loan));
             if bytes >= FETCHED_BYTES_MAX {
                 break;
             }
         }
-        FetchedRows { view, loans }
+        FetchedRows { view, loans, has_skipped }
     }
 }
 
 impl FetchedRows {
+    /// How many of the rows exist.
+    pub fn found(&self) -> usize {
+        self.loans.iter().filter(|(_, loan)| !loan.records.is_empty()).count()
+    }
+
+    /// Whether a value was too large to be read.
+    pub fn has_skipped(&self) -> bool {
+        self.has_skipped
+    }
+
     pub(crate) fn lend(self, store: &Store) {
         for (Wanted { space, place, database, db_index }, loan) in self.loans {
             if let Some(keyspace) =

@@ -1,11 +1,11 @@
 //! Reads keys from a view of the tree, and turns a failed read into the end of the engine.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     panic::{self, AssertUnwindSafe},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
@@ -42,8 +42,16 @@ struct Inner {
 struct Ledger {
     has_failed: AtomicBool,
     loan_bytes: AtomicUsize,
+    borrowers: Mutex<Borrowers>,
+}
+
+#[derive(Debug, Default)]
+struct Borrowers {
     /// The databases that have loans.
-    borrowers: Mutex<BTreeSet<u32>>,
+    current: BTreeSet<u32>,
+    /// How many loans with keys each database has had, and all together.
+    reads: BTreeMap<u32, u64>,
+    all_reads: u64,
 }
 
 /// The payload with which a failed read unwinds.
@@ -100,9 +108,15 @@ impl View {
 
     /// The keys at a location.
     pub(crate) fn load(&self, space: u64, place: KeyLocation) -> Loan {
+        self.load_within(space, place, usize::MAX).expect("no value is larger")
+    }
+
+    /// Like [`View::load`]; `None` if they take more than `bytes_max`.
+    pub(crate) fn load_within(&self, space: u64, place: KeyLocation, bytes_max: usize) -> Option<Loan> {
         let key = row::key_of(space, place);
-        let value = self.must(self.0.rows.get(&key));
-        value.map(|value| self.decode(&key, &value)).unwrap_or_default()
+        let Some(value) = self.must(self.0.rows.get(&key)) else { return Some(Loan::default()) };
+        let bytes = self.must(KeyRow::decode(&value)).bytes();
+        (bytes <= bytes_max as u64).then(|| self.decode(&key, &value))
     }
 
     /// The wanted locations of one slot from a hash on, with their keys.
@@ -137,9 +151,24 @@ impl View {
     }
 
     /// Counts a new loan of a database.
-    pub(crate) fn note_loan(&self, database: u32, bytes: usize) {
+    pub(crate) fn note_loan(&self, database: u32, bytes: usize, has_keys: bool) {
         self.0.ledger.loan_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.0.ledger.borrowers.lock().unwrap_or_else(PoisonError::into_inner).insert(database);
+        let mut borrowers = self.borrowers();
+        borrowers.current.insert(database);
+        if has_keys {
+            *borrowers.reads.entry(database).or_default() += 1;
+            borrowers.all_reads += 1;
+        }
+    }
+
+    fn borrowers(&self) -> MutexGuard<'_, Borrowers> {
+        self.0.ledger.borrowers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How many loans with keys a database has had, or else all databases.
+    pub(crate) fn reads(&self, database: Option<u32>) -> u64 {
+        let borrowers = self.borrowers();
+        database.map_or(borrowers.all_reads, |id| borrowers.reads.get(&id).copied().unwrap_or(0))
     }
 
     /// Bytes of the loans since the last [`View::take_borrowers`].
@@ -150,6 +179,6 @@ impl View {
     /// The databases that have had loans since the last call. No reader may be running.
     pub(crate) fn take_borrowers(&self) -> BTreeSet<u32> {
         self.0.ledger.loan_bytes.store(0, Ordering::Relaxed);
-        std::mem::take(&mut self.0.ledger.borrowers.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.borrowers().current)
     }
 }

@@ -16,6 +16,7 @@ mod number;
 mod object;
 mod parse;
 pub(crate) mod path;
+mod size;
 mod write;
 
 pub(crate) use document::Document;
@@ -23,6 +24,7 @@ pub(crate) use elements::JsonElements;
 pub(crate) use number::Arithmetic;
 pub(crate) use object::{Object, ObjectMember};
 pub(crate) use parse::parse;
+use size::HeapSize;
 pub(crate) use write::Layout;
 
 /// The maximum nesting depth of arrays and objects.
@@ -95,29 +97,31 @@ impl Json {
     }
 
     /// Bytes on the heap, excluding the heap allocations of nested values.
-    pub(crate) fn own_size(&self) -> usize {
+    fn own_size(&self) -> HeapSize {
         match self {
-            Json::Null | Json::Bool(_) | Json::Int(_) | Json::BigInt(_) | Json::Float(_) => 0,
-            Json::Text(text) => text.len(),
+            Json::Null | Json::Bool(_) | Json::Int(_) | Json::BigInt(_) | Json::Float(_) => {
+                HeapSize::default()
+            }
+            Json::Text(text) => HeapSize::exact(text.len()),
             Json::Array(elements) => elements.own_size(),
-            Json::Object(object) => size_of::<Object>() + object.own_size(),
+            Json::Object(object) => object.own_size(),
         }
     }
 
     /// Bytes on the heap.
-    pub(super) fn heap_size(&self) -> usize {
+    fn heap_size(&self) -> HeapSize {
         tally::charge(1);
-        let inner: usize = match self {
+        let inner: HeapSize = match self {
             Json::Array(elements) => elements.iter().map(|one| one.heap_size()).sum(),
             Json::Object(object) => object.iter().map(|member| member.value.heap_size()).sum(),
-            _ => 0,
+            _ => HeapSize::default(),
         };
         self.own_size() + inner
     }
 
     /// The memory used by this value, including all nested values.
     pub(crate) fn footprint(&self) -> Footprint {
-        Footprint::of(size_of::<Json>() + self.heap_size())
+        Footprint::of(size_of::<Json>() + self.heap_size().allocated)
     }
 
     /// The cost of visiting this value and all nested values, in work units of some tens of nanoseconds.
@@ -211,7 +215,7 @@ impl Json {
 
     /// The value at a previously found location, or `None` if a later change has removed it. Unpacks the array
     /// that holds the value, and adds the growth to `heap_size`.
-    fn at_mut(&mut self, location: &[u32], heap_size: &mut usize) -> Option<&mut Json> {
+    fn at_mut(&mut self, location: &[u32], heap_size: &mut HeapSize) -> Option<&mut Json> {
         location.iter().try_fold(self, |value, position| match value {
             Json::Array(elements) => {
                 let before = elements.own_size();

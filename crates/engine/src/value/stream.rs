@@ -48,6 +48,9 @@ const KEY_BYTES: usize = 16;
 /// Estimated bytes of a group without consumers, besides its name.
 const GROUP_BYTES: usize = 200;
 
+/// The bytes with which a group or a pending entry counts in the contents of a stream.
+const HELD_BYTES: usize = 96;
+
 /// The limits at which a new node is started; 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeLimits {
@@ -91,6 +94,8 @@ pub(crate) struct Stream {
     producers: Option<Box<Producers>>,
     /// The cached sum of the nodes' heap bytes.
     node_bytes: usize,
+    /// The same without their spare capacity.
+    entry_bytes: usize,
     of_groups: Tally,
 }
 
@@ -99,6 +104,7 @@ pub(crate) struct Stream {
 struct Tally {
     bytes: usize,
     released: usize,
+    pending: usize,
 }
 
 impl Tally {
@@ -106,12 +112,14 @@ impl Tally {
         Tally {
             bytes: size_of::<ConsumerGroup>() + name.len() + group.heap_size(),
             released: group.released_count(),
+            pending: group.pending_count(),
         }
     }
 
     fn replace(&mut self, before: Tally, after: Tally) {
         self.bytes = self.bytes - before.bytes + after.bytes;
         self.released = self.released - before.released + after.released;
+        self.pending = self.pending - before.pending + after.pending;
     }
 }
 
@@ -159,7 +167,9 @@ impl Stream {
         match self.nodes.back_mut() {
             Some(node) if !is_full(node, size, limits) => {
                 let before = node.heap_size();
+                let end = node.end();
                 node.append(id, pairs);
+                self.entry_bytes += node.end() - end;
                 self.node_bytes = self.node_bytes - before + node.heap_size();
             }
             full => {
@@ -170,6 +180,7 @@ impl Stream {
                 }
                 let node = StreamNode::new(id, pairs);
                 self.node_bytes += node.heap_size();
+                self.entry_bytes += node.end();
                 self.nodes.push_back(node.into());
             }
         }
@@ -212,7 +223,9 @@ impl Stream {
     ) {
         // Deleted entries at the tail may have greater ids, which can now be assigned again.
         if let Some(node) = self.nodes.back_mut() {
+            self.entry_bytes -= node.end();
             node.forget_behind(last_id);
+            self.entry_bytes += node.end();
         }
         if last_id < self.last_id {
             tally::charge(self.price_of_going_back(last_id));
@@ -421,7 +434,16 @@ impl Collection for Box<Stream> {
         "stream"
     }
 
+    fn content_bytes(&self) -> usize {
+        self.entry_bytes + (self.groups.len() + self.of_groups.pending) * HELD_BYTES
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
+        debug_assert_eq!(self.entry_bytes, self.nodes.iter().map(|node| node.end()).sum::<usize>());
+        debug_assert_eq!(
+            self.of_groups.pending,
+            self.groups.values().map(ConsumerGroup::pending_count).sum::<usize>()
+        );
         self.encode_all(out);
     }
 

@@ -22,7 +22,9 @@ fn filled() -> Engine {
 /// Walks the state in small parts, with sums for the keys near `key:7`.
 fn walk(engine: &mut Engine, mut between: impl FnMut(&mut Engine)) -> Digest {
     let run = slot_of(b"key:7").number() / RUN_SLOTS * RUN_SLOTS;
-    let (copying, mut digest) = engine.begin_digest(1, BTreeSet::from([(DatabaseId::DEFAULT, run)])).unwrap();
+    let (copying, mut digest) = engine
+        .begin_digest(1, meridian_topology::all_slots(), BTreeSet::from([(DatabaseId::DEFAULT, run)]))
+        .unwrap();
     while let Some(mut copied) = engine.copied(&copying, 500).unwrap() {
         between(engine);
         while digest.add_next(&mut copied).unwrap().is_some() {}

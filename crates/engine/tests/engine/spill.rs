@@ -1,5 +1,7 @@
 //! Schedules for a replica that keeps its keys in a tree. Another that never spills gets the same entries, and must agree.
 
+mod limits;
+
 use std::{
     collections::BTreeMap,
     io,

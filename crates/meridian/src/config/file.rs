@@ -104,7 +104,7 @@ fn redis_conf_hint(key: &str) -> Option<String> {
         "tls-cert-file" => "tls_cert",
         "tls-key-file" => "tls_key",
         "tls-ca-cert-file" => "tls_client_ca",
-        "maxmemory" | "maxmemory-policy" | "notify-keyspace-events" => {
+        "maxdata" | "maxmemory" | "maxmemory-policy" | "notify-keyspace-events" => {
             return Some(format!("; this setting is stored in the cluster, use `CONFIG SET {key}`"));
         }
         "save" | "appendonly" | "appendfsync" => {

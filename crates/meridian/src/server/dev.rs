@@ -2,6 +2,7 @@
 
 mod greeting;
 
+use meridian_topology::units::ByteSize;
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
@@ -68,6 +69,10 @@ pub(crate) struct DevArguments {
     /// commands whose keys are on different shards are slower
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: u32,
+    /// Memory for the data, which the nodes divide. Keys beyond it are kept on disk [default: two thirds of the machine's
+    /// memory]
+    #[arg(long, value_name = "SIZE", value_parser = cache_size)]
+    cache: Option<u64>,
     /// Emulate the round-trip times between regions. Times for well-known regions are built in; give others as
     /// a:b=80ms,… or in a TOML file with lines like "a:b" = "80ms"
     #[arg(long, value_name = "TABLE", num_args = 0..=1, default_missing_value = KNOWN)]
@@ -88,10 +93,20 @@ impl DevArguments {
             nodes: self.nodes,
             regions: self.regions.clone(),
             shards: self.shards,
+            cache_bytes: self.cache,
             http_port: self.http_port,
             cluster_port: self.cluster_port,
             sentinel_port: self.sentinel_port,
         }
+    }
+}
+
+fn cache_size(text: &str) -> Result<u64, String> {
+    let size: ByteSize = text.parse()?;
+    if size.0 >= config::CACHE_BYTES_MIN {
+        Ok(size.0)
+    } else {
+        Err("write at least 1MB, with a unit".to_owned())
     }
 }
 

@@ -5,7 +5,9 @@ mod addresses;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
-use meridian_node::{FaultHooks, Keyring, LogLimits, MapWatcher, Node, NodeOptions, Secrets, StopOrder};
+use meridian_node::{
+    CacheSize, FaultHooks, Keyring, LogLimits, MapWatcher, Node, NodeOptions, Secrets, StopOrder,
+};
 use meridian_process::logging;
 use meridian_proxy::{AdvertisedTopology, ProcessSettings as ClientSettings};
 use meridian_raft::Timing;
@@ -181,6 +183,10 @@ async fn run_node(
         limits: LogLimits {
             spool_bytes: config.archive_spool.0,
             backlog_bytes: config.replication_backlog.0,
+            key_cache: match config.cache.0 {
+                0 => CacheSize::Automatic { nodes: 1 },
+                bytes => CacheSize::Bytes(bytes),
+            },
             ..LogLimits::default()
         },
         settings: config.cluster_settings(),

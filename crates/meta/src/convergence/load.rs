@@ -59,6 +59,8 @@ struct LoadModel {
     /// The memory of the machines that do not have 100 GB.
     memory: BTreeMap<NodeId, u64>,
     maxmemory: Option<Maxmemory>,
+    /// The data may lie on disk.
+    is_spillable: bool,
     gauges: BTreeMap<NodeId, NodeGauge>,
     /// The bytes that replicas and slot moves have copied.
     copied_bytes: u64,
@@ -106,6 +108,7 @@ impl LoadModel {
             commands: splits::Commands::default(),
             memory: BTreeMap::new(),
             maxmemory: None,
+            is_spillable: false,
             gauges: BTreeMap::new(),
             copied_bytes: 0,
         }
@@ -128,7 +131,7 @@ impl LoadModel {
     }
 
     fn capacity(&self, node: NodeId) -> u64 {
-        self.maxmemory.map_or(self.machine_memory(node), |setting| setting.bytes)
+        self.maxmemory.map_or(self.machine_memory(node), Maxmemory::data_bytes)
     }
 
     fn machine_memory(&self, node: NodeId) -> u64 {
@@ -165,6 +168,7 @@ impl LoadModel {
         let readings = times.iter().map(|(shard, busy)| ReplicaReading {
             shard: *shard,
             memory_bytes: self.size(*shard),
+            spillable_bytes: if self.is_spillable { self.size(*shard) } else { 0 },
             maxmemory: self.maxmemory,
             leads: leads(*shard),
             is_filling: false,

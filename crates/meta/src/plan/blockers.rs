@@ -248,7 +248,7 @@ impl Problem {
             Problem::NoRoom(node) => {
                 let place =
                     map.nodes.get(node).map(|node| format!(" in {}", node.region)).unwrap_or_default();
-                format!("Add a node{place}, raise `maxmemory`, or delete data")
+                format!("Add a node{place}, raise `maxdata` or `maxmemory`, or delete data")
             }
             Problem::ShardQuota => format!("Raise that limit, {give_up}"),
             Problem::MoveRefused(_) => format!("Remove that cause, {give_up}"),

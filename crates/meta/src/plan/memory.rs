@@ -2,6 +2,8 @@
 //!
 //! A step's room is reserved from its beginning, because the map shows it: a placed replica counts with its shard's size, and a
 //! slot move with the bytes that it has yet to copy. A node without a known capacity has room for everything.
+//!
+//! Where data may lie on disk, the capacity is that of the disk, and the *pinned* data must also fit into the node's memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +30,10 @@ pub struct MemoryFigures {
     pub capacities: BTreeMap<NodeId, NodeCapacity>,
     /// The bytes of each shard's largest replica.
     pub sizes: BTreeMap<ShardId, u64>,
+    /// The part of them that may lie on disk.
+    pub spillable: BTreeMap<ShardId, u64>,
+    /// The memory of the nodes whose capacity exceeds it.
+    pub pinned_limits: BTreeMap<NodeId, u64>,
     /// The [sizes of the slots](meridian_topology::sized_runs) at both ends of slot moves.
     pub slots: BTreeMap<(DatabaseId, ShardId), Vec<u64>>,
     /// The replicas that have yet to get their shard's data, with the bytes that they have.
@@ -49,6 +55,11 @@ impl View<'_> {
             .get(&shard)
             .copied()
             .unwrap_or_else(|| self.map.scaling_of(shard).weight.memory_bytes)
+    }
+
+    /// The part of [`View::size`] that cannot leave memory.
+    fn pinned(&self, shard: ShardId) -> u64 {
+        self.size(shard).saturating_sub(self.memory.spillable.get(&shard).copied().unwrap_or(0))
     }
 
     /// The recorded peak of a shard, with its present size if that is larger.
@@ -130,6 +141,8 @@ pub(crate) struct NodeRoom<'v> {
     view: View<'v>,
     transfers: Vec<SlotTransfer>,
     held: BTreeMap<NodeId, u64>,
+    /// The part of that which cannot leave memory.
+    pinned: BTreeMap<NodeId, u64>,
     /// The bytes of the moves in flight that have both ends on a node.
     duplicates: BTreeMap<NodeId, u64>,
 }
@@ -137,10 +150,18 @@ pub(crate) struct NodeRoom<'v> {
 impl<'v> NodeRoom<'v> {
     pub(crate) fn of(view: &View<'v>) -> NodeRoom<'v> {
         let transfers = slot_transfers(view.map).collect();
-        let mut room =
-            NodeRoom { view: *view, transfers, held: BTreeMap::new(), duplicates: BTreeMap::new() };
+        let mut room = NodeRoom {
+            view: *view,
+            transfers,
+            held: BTreeMap::new(),
+            pinned: BTreeMap::new(),
+            duplicates: BTreeMap::new(),
+        };
         for (shard, info) in &view.map.shards {
-            info.replicas.keys().for_each(|node| add(&mut room.held, *node, view.size(*shard)));
+            for node in info.replicas.keys() {
+                add(&mut room.held, *node, view.size(*shard));
+                add(&mut room.pinned, *node, view.pinned(*shard));
+            }
         }
         for transfer in room.transfers.iter().filter(|transfer| transfer.is_begun) {
             let bytes = transfer.bytes(view);
@@ -148,7 +169,9 @@ impl<'v> NodeRoom<'v> {
                 if view.holds(*node, transfer.from) {
                     add(&mut room.duplicates, *node, bytes)
                 } else {
-                    add(&mut room.held, *node, bytes.saturating_sub(transfer.copied_bytes(view)))
+                    let left = bytes.saturating_sub(transfer.copied_bytes(view));
+                    add(&mut room.held, *node, left);
+                    add(&mut room.pinned, *node, left.min(view.pinned(transfer.from)));
                 }
             }
         }
@@ -178,31 +201,50 @@ impl<'v> NodeRoom<'v> {
 
     /// Whether a node has a replica of a shard, or room for one. A cache may become as full as on the nodes that hold it.
     pub(super) fn fits_replica(&self, shard: ShardId, node: NodeId) -> bool {
-        let size = self.view.size(shard);
-        if self.view.holds(node, shard) {
-            return true;
-        }
-        let Some(capacity) = self.capacity(node) else {
-            return true;
-        };
-        let share = |holder: &NodeId| Some(permille(self.held(*holder), self.capacity(*holder)?));
+        let pinned_limit = |node| self.view.memory.pinned_limits.get(&node).copied();
+        self.view.holds(node, shard)
+            || self.fits(shard, node, self.view.size(shard), &self.held, |node| self.capacity(node))
+                && self.fits(shard, node, self.view.pinned(shard), &self.pinned, pinned_limit)
+    }
+
+    /// Whether `size` bytes of a shard fit beside those that a node has of `held`.
+    fn fits(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        size: u64,
+        held: &BTreeMap<NodeId, u64>,
+        capacity_of: impl Fn(NodeId) -> Option<u64>,
+    ) -> bool {
+        let Some(capacity) = capacity_of(node) else { return true };
+        let held = |node: NodeId| held.get(&node).copied().unwrap_or(0);
+        let share = |holder: &NodeId| Some(permille(held(*holder), capacity_of(*holder)?));
         let fullest = self.view.map.shards[&shard].replicas.keys().filter_map(share).max().unwrap_or(0);
         let limit = if self.view.memory.evicts_any_key { fullest.clamp(1000, 1010) + 1 } else { 1000 };
-        size <= capacity / NEGLIGIBLE_DIVISOR
-            || permille(self.held(node).saturating_add(size), capacity) < limit
+        size <= capacity / NEGLIGIBLE_DIVISOR || permille(held(node).saturating_add(size), capacity) < limit
     }
 
     /// Reserves the room of a new replica.
     pub(super) fn reserve(&mut self, shard: ShardId, node: NodeId) {
         if !self.view.holds(node, shard) {
             add(&mut self.held, node, self.view.size(shard));
+            add(&mut self.pinned, node, self.view.pinned(shard));
         }
     }
 
     /// The most bytes of slots from the shard `from` that a replica on `node` can take in one step.
     fn step_bytes(&self, from: ShardId, node: NodeId) -> u64 {
         let Some(capacity) = self.capacity(node) else { return u64::MAX };
-        let free = capacity.saturating_sub(self.held(node));
+        let of_data = self.step_within(from, node, capacity, self.held(node));
+        let Some(limit) = self.view.memory.pinned_limits.get(&node) else { return of_data };
+        let of_memory = self.step_within(from, node, *limit, self.pinned.get(&node).copied().unwrap_or(0));
+        // Which slots have the pinned data is unknown.
+        if self.view.pinned(from) <= of_memory { of_data } else { of_data.min(of_memory) }
+    }
+
+    /// The same for one capacity, of which the node has `held`.
+    fn step_within(&self, from: ShardId, node: NodeId, capacity: u64, held: u64) -> u64 {
+        let free = capacity.saturating_sub(held);
         if self.view.holds(node, from) {
             (capacity / STEP_DIVISOR + free / 2)
                 .saturating_sub(self.duplicates.get(&node).copied().unwrap_or(0))

@@ -17,6 +17,7 @@ pub(crate) struct MemoryReports(BTreeMap<NodeId, MemoryReport>);
 struct MemoryReport {
     at: Instant,
     capacity: NodeCapacity,
+    disk_capacity_bytes: u64,
     maxmemory: Option<Maxmemory>,
     replicas: Vec<ReplicaSize>,
     slots: Vec<SlotSizes>,
@@ -27,6 +28,7 @@ impl MemoryReports {
         let known = MemoryReport {
             at,
             capacity: NodeCapacity { cores: report.cores, memory_bytes: report.memory_limit_bytes },
+            disk_capacity_bytes: report.disk_capacity_bytes,
             maxmemory: report.maxmemory,
             replicas: report.replicas.clone(),
             slots: report.slot_sizes.clone(),
@@ -52,11 +54,18 @@ impl MemoryReports {
         let maxmemory = self.maxmemory(now);
         let evicts_any_key = maxmemory.is_some_and(|setting| setting.evicts_any_key);
         let mut figures = MemoryFigures { evicts_any_key, ..MemoryFigures::default() };
+        let has_spilled = self
+            .current(now)
+            .any(|(_, report)| report.replicas.iter().any(|replica| replica.spillable_bytes > 0));
         for (node, report) in self.current(now).filter(|(node, _)| map.nodes.contains_key(node)) {
             // The first heartbeat of a new node has its machine's memory.
-            let memory_bytes =
-                report.maxmemory.or(maxmemory).map_or(report.capacity.memory_bytes, |setting| setting.bytes);
-            figures.capacities.insert(node, NodeCapacity { memory_bytes, ..report.capacity });
+            let limits = report.maxmemory.or(maxmemory);
+            let memory_bytes = limits.map_or(report.capacity.memory_bytes, |setting| setting.bytes);
+            let unlimited =
+                if has_spilled { memory_bytes.max(report.disk_capacity_bytes) } else { memory_bytes };
+            let data_bytes = limits.map_or(unlimited, Maxmemory::data_bytes);
+            figures.capacities.insert(node, NodeCapacity { memory_bytes: data_bytes, ..report.capacity });
+            figures.pinned_limits.extend((data_bytes > memory_bytes).then_some((node, memory_bytes)));
             for replica in &report.replicas {
                 let shard = ShardId(replica.shard);
                 let Some(role) = map.shards.get(&shard).and_then(|info| info.replicas.get(&node)) else {
@@ -68,6 +77,8 @@ impl MemoryReports {
                 }
                 let size = figures.sizes.entry(shard).or_default();
                 *size = replica.memory_bytes.max(*size);
+                let spillable = figures.spillable.entry(shard).or_default();
+                *spillable = replica.spillable_bytes.max(*spillable);
             }
             for sizes in &report.slots {
                 let id = DatabaseId(sizes.database);

@@ -43,7 +43,7 @@ pub(super) fn shortage(
             "the data needs more memory than {name} may use, about {needed} bytes of {limit}: raise it with `meridian db alter {name} --total-memory`"
         )))),
         Err(BackupError::NodeTooSmall { node, needed, limit, .. }) => Ok(Some(Shortage::Node(format!(
-            "with the data, node {node} needs about {needed} bytes, but its memory or `maxmemory` is {limit}, of which a twentieth must stay free: raise `maxmemory`, or add nodes and `meridian db alter {name} --spread`"
+            "with the data, node {node} needs about {needed} bytes, but its memory, `maxdata` or `maxmemory` is {limit}, of which a twentieth must stay free: raise `maxdata` or `maxmemory`, or add nodes and `meridian db alter {name} --spread`"
         )))),
         Err(error) => Err(MigrateError::failed(error)),
     }

@@ -1,4 +1,4 @@
-//! Collects the digests of all replicas at one log index, and finds the parts in which they differ.
+//! Collects the digests of all replicas, for each range of slots at one log index, and finds the parts in which they differ.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,10 +12,10 @@ use meridian_proto::{
     convert::{bytes_of_u128, u128_of_bytes},
 };
 use meridian_rt::random;
-use meridian_topology::{DatabaseId, NodeId};
+use meridian_topology::{DatabaseId, NodeId, Slot, SlotRange, all_slots};
 use tonic::{Status, Streaming};
 
-use super::{Checker, RPC_TIMEOUT, members, not_proposed};
+use super::{BUSY_BACKOFF, Checker, RPC_TIMEOUT, members, not_proposed};
 use crate::{Shard, grpc::peers::within, shard::consistency::DatabaseRuns};
 
 /// Timeout between messages of a digest stream. A replica sends a keepalive every second while it computes.
@@ -23,7 +23,7 @@ const DIGEST_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The digests of the replicas of a shard.
 pub(super) struct ReplicaDigests {
-    /// A log index at or after the entry at which the digests were taken.
+    /// A log index at or after the entries at which the digests were taken.
     pub(super) index: u64,
     /// Each member's digest, or the reason why it is missing.
     pub(super) replicas: BTreeMap<NodeId, Result<Digest, String>>,
@@ -41,6 +41,39 @@ impl Checker {
         detail: &DatabaseRuns,
         bytes_per_second: u64,
     ) -> Result<ReplicaDigests, Status> {
+        let mut all: Option<ReplicaDigests> = None;
+        for slots in shard.check_ranges() {
+            let mut backoff = BUSY_BACKOFF;
+            // Each range would wait for a replica that lags, and none can make up for what it has missed.
+            let replicas = all.iter().flat_map(|all| &all.replicas);
+            let failed: BTreeSet<NodeId> =
+                replicas.filter(|(_, digest)| digest.is_err()).map(|(node, _)| *node).collect();
+            let digests = loop {
+                match self.digests_of(shard, slots, &failed, detail, bytes_per_second).await {
+                    // Giving up would waste the earlier ranges.
+                    Err(busy) if busy.code() == tonic::Code::ResourceExhausted && all.is_some() => {
+                        tokio::time::sleep(backoff.next_delay()).await;
+                    }
+                    digests => break digests?,
+                }
+            };
+            all = Some(match all {
+                Some(all) => all.merged(digests),
+                None => digests,
+            });
+        }
+        Ok(all.expect("there is at least one range"))
+    }
+
+    /// Like [`Checker::digests`], for one range of slots, and without the members in `skipped`.
+    async fn digests_of(
+        &self,
+        shard: &Shard,
+        slots: SlotRange,
+        skipped: &BTreeSet<NodeId>,
+        detail: &DatabaseRuns,
+        bytes_per_second: u64,
+    ) -> Result<ReplicaDigests, Status> {
         let id = random::next_u64() | 1;
         let request = DigestRequest {
             cluster: bytes_of_u128(self.cluster.0),
@@ -48,15 +81,19 @@ impl Checker {
             id,
             detail: detail.iter().map(|&(database, first)| run_to_wire(database, first)).collect(),
             bytes_per_second,
+            first_slot: slots.first.number().into(),
+            end_slot: u32::from(slots.last.number()) + 1,
         };
-        let others: Vec<NodeId> =
-            members(&shard.group().status()).into_iter().filter(|node| *node != self.node).collect();
+        let others: Vec<NodeId> = members(&shard.group().status())
+            .into_iter()
+            .filter(|node| *node != self.node && !skipped.contains(node))
+            .collect();
         let streams = join_all(others.iter().map(|node| self.open_digest(*node, request.clone()))).await;
         let is_busy = |status: &&Status| status.code() == tonic::Code::ResourceExhausted;
         if let Some(busy) = streams.iter().filter_map(|stream| stream.as_ref().err()).find(is_busy) {
             return Err(busy.clone());
         }
-        let own = shard.expect_check(id, detail.clone());
+        let own = shard.expect_check(id, slots, detail.clone());
         let index = shard.propose_check(id).await.map_err(not_proposed)?;
         let read = streams.into_iter().map(|stream| async move { read_digest(stream?).await });
         let (own, read) = join(own.finish(bytes_per_second), join_all(read)).await;
@@ -107,6 +144,24 @@ async fn read_digest(mut stream: Streaming<DigestResponse>) -> Result<Digest, St
 }
 
 impl ReplicaDigests {
+    /// Adds the digests of the next range. A replica is compared only if it has answered for both.
+    fn merged(mut self, next: ReplicaDigests) -> ReplicaDigests {
+        let replicas = next.replicas.into_iter().map(|(node, digest)| {
+            let earlier = self
+                .replicas
+                .remove(&node)
+                .unwrap_or_else(|| Err("it has joined during the check".to_owned()));
+            let merged = earlier.and_then(|mut earlier| {
+                earlier.merge(digest?);
+                Ok(earlier)
+            });
+            (node, merged)
+        });
+        let mut replicas: BTreeMap<_, _> = replicas.collect();
+        replicas.extend(self.replicas.into_iter().filter(|(_, digest)| digest.is_err()));
+        ReplicaDigests { index: next.index, replicas }
+    }
+
     /// The overall checksum of each replica that responded.
     pub(super) fn totals(&self) -> BTreeMap<NodeId, u128> {
         self.answered().map(|(node, digest)| (node, digest.total())).collect()
@@ -147,6 +202,13 @@ impl ReplicaDigests {
         };
         self.differences(trusted).into_keys().filter_map(run).collect()
     }
+}
+
+/// The slots of a [`DigestRequest`].
+pub(super) fn slots_from_wire(first: u32, end: u32) -> Option<SlotRange> {
+    let Some(last) = end.checked_sub(1) else { return Some(all_slots()) };
+    let [first, last] = [first, last].map(|number| Slot::new(number.try_into().ok()?));
+    Some(SlotRange { first: first?, last: last? })
 }
 
 pub(super) fn run_to_wire(database: DatabaseId, first: u16) -> Run {

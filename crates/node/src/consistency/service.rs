@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status, service::Routes};
 use super::{
     Checker,
     check::ROUTINE_BYTES_PER_SECOND,
-    digests::{part_to_wire, run_from_wire},
+    digests::{part_to_wire, run_from_wire, slots_from_wire},
 };
 use crate::{
     Shard, VERSION,
@@ -93,7 +93,10 @@ impl Consistency for ConsistencyHandler {
     }
 
     async fn digest(&self, request: Request<DigestRequest>) -> Result<Response<Self::DigestStream>, Status> {
-        let DigestRequest { cluster, shard, id, detail, bytes_per_second } = request.into_inner();
+        let DigestRequest { cluster, shard, id, detail, bytes_per_second, first_slot, end_slot } =
+            request.into_inner();
+        let slots =
+            slots_from_wire(first_slot, end_slot).ok_or_else(|| Status::invalid_argument("no such slots"))?;
         if id == 0 {
             return Err(Status::invalid_argument("a check needs a nonzero id"));
         }
@@ -102,7 +105,7 @@ impl Consistency for ConsistencyHandler {
         let is_routine = bytes_per_second <= ROUTINE_BYTES_PER_SECOND;
         let permit = is_routine.then(|| Arc::clone(&checker.routine_digests).try_acquire_owned()).transpose();
         let permit = permit.map_err(|_| Status::resource_exhausted("the node is busy with other checks"))?;
-        let pending = checker.replica(shard)?.expect_check(id, detail);
+        let pending = checker.replica(shard)?.expect_check(id, slots, detail);
         let digesting = async move {
             let _permit = permit;
             pending.finish(bytes_per_second).await

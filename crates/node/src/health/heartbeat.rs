@@ -123,7 +123,7 @@ impl HeartbeatSender {
                     self.clock().take(sent, &answer.time.unwrap_or_default());
                     self.local_replicas.current_map.note_current(Epoch(answer.epoch));
                     self.accepted_by.send_replace(Some(node));
-                    self.local_replicas.shards.gauge.lock().cluster_maxmemory = answer.maxmemory;
+                    self.local_replicas.shards.follow_limits(answer.maxmemory);
                     self.note_unreachable(answer.unreachable);
                     self.note_indexing(&answer.indexing);
                     let map = self.local_replicas.current_map.map();

@@ -114,11 +114,13 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
             micros: u64::try_from(time.as_micros()).unwrap_or(u64::MAX),
         };
         status.round_trips = times.map(time).collect();
-        status.data_bytes = member.shards.all().first().map_or(0, |shard| shard.node_data_bytes() as u64);
+        let cache = member.shards.cache_figures();
+        status.data_bytes = member.shards.memory().bytes() as u64;
+        status.cache = Some(cache);
         status.capacity = Some(meta::NodeCapacity {
             node: member.id.0,
             cores: meridian_rt::machine::cores(),
-            memory_bytes: member.shards.memory_limit(),
+            memory_bytes: cache.data_limit_bytes(),
         });
         status.salvage = member.checker.salvage_files();
         status.review = member.review();

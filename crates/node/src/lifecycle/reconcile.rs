@@ -35,7 +35,7 @@ use crate::{
     health::conditions::ConditionTracker,
     hot_keys::HotKeysObserver,
     lifecycle::{decommission::is_forgotten, membership::MembershipLocks, restart::ReplicaRestarts},
-    shard::{KeyCache, Shard, ShardState, Shards, databases, recovery::recovery_entry},
+    shard::{Shard, ShardState, Shards, databases, recovery::recovery_entry},
     tasks::MemberTasks,
 };
 
@@ -90,7 +90,6 @@ pub(crate) struct LocalReplicas {
     pub(crate) log: Log,
     pub(crate) snapshots: Snapshots,
     pub(crate) spool: Spool,
-    pub(crate) key_cache: Arc<KeyCache>,
     /// Serializes the membership changes of each group.
     pub(crate) membership_locks: MembershipLocks,
     pub(crate) leading: Arc<leading::LedShards>,
@@ -261,7 +260,7 @@ impl LocalReplicas {
             let clock = Arc::clone(self.shards.clock());
             let state = ShardState::new(shard, map.hash_seed, memory, clock);
             state.spool_to(self.spool.clone(), Arc::clone(self.shards.spool_memory()));
-            state.spill_into(&self.snapshots, Arc::clone(&self.key_cache));
+            state.spill_into(&self.snapshots, Arc::clone(&self.shards.key_cache));
             state.keep_changes_in(self.shards.backlogs());
             // Before the log is replayed, which then fills the backlogs again.
             state.follow_recordings(map);

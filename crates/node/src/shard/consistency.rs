@@ -14,7 +14,7 @@ use meridian_command::{EngineCommand, wire};
 use meridian_engine::{Digest, Engine, ExportHandle, Verdict, entry::SectionHead};
 use meridian_raft::ProposeError;
 use meridian_rt::{blocking, clock::Instant};
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Feature, SLOT_COUNT, Slot, SlotRange, all_slots};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
@@ -22,6 +22,9 @@ use super::{Shard, ShardState, hashes::RollingHashes, proposer::own_entry};
 
 /// How long a replica waits for the entry of a check.
 const CHECK_ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Less data is not worth the log entry of another range.
+const RANGE_BYTES_MIN: usize = 1 << 20;
 
 /// Runs of slots, by database and first slot.
 pub(crate) type DatabaseRuns = BTreeSet<(DatabaseId, u16)>;
@@ -39,6 +42,7 @@ pub(super) struct ReplicaConsistency {
 
 #[derive(Debug)]
 struct ExpectedCheck {
+    slots: SlotRange,
     detail: DatabaseRuns,
     begun: oneshot::Sender<(ExportHandle, Digest)>,
 }
@@ -62,13 +66,17 @@ impl ReplicaConsistency {
         }
     }
 
-    /// Called after a check's entry, with the engine locked. Starts the digest if the check is expected.
-    pub(super) fn begin_check(&self, id: u64, engine: &mut Engine) {
-        let Some(ExpectedCheck { detail, begun }) = self.expected.lock().remove(&id) else { return };
-        if let Some(digest) = engine.begin_digest(id, detail) {
+    /// Called after a check's entry, with the engine locked. Starts the digest if the check is expected. Returns whether
+    /// the entry only continues a check with further slots.
+    pub(super) fn begin_check(&self, id: u64, engine: &mut Engine) -> bool {
+        let Some(ExpectedCheck { slots, detail, begun }) = self.expected.lock().remove(&id) else {
+            return false;
+        };
+        if let Some(digest) = engine.begin_digest(id, slots, detail) {
             // If the check was cancelled meanwhile, dropping its `PendingDigest` ends the scan.
             drop(begun.send(digest));
         }
+        slots.first != Slot::default()
     }
 }
 
@@ -147,11 +155,24 @@ impl Shard {
         verdict.rebuilding == Some(self.node) && self.built_from() < verdict.snapshot_index
     }
 
-    /// Arranges for a digest to start when the entry of check `id` is applied, with per-key checksums for the slot
+    /// The ranges in which a check walks the slots, one after the other. A walk keeps the old values of the keys that change
+    /// ahead of it, so each range has no more data than a checkpoint.
+    pub(crate) fn check_ranges(&self) -> Vec<SlotRange> {
+        let range_bytes = self.state.checkpoint_bytes_max().max(RANGE_BYTES_MIN);
+        let count = self.data_bytes().div_ceil(range_bytes).clamp(1, SLOT_COUNT.into());
+        if !self.format.get().has(Feature::Spilling) {
+            return vec![all_slots()];
+        }
+        let slots: Vec<Slot> = Slot::all().collect();
+        let ranges = slots.chunks(slots.len().div_ceil(count));
+        ranges.map(|range| SlotRange { first: range[0], last: range[range.len() - 1] }).collect()
+    }
+
+    /// Arranges for a digest of `slots` to start when the entry of check `id` is applied, with per-key checksums for the slot
     /// runs in `detail`.
-    pub(crate) fn expect_check(&self, id: u64, detail: DatabaseRuns) -> PendingDigest {
+    pub(crate) fn expect_check(&self, id: u64, slots: SlotRange, detail: DatabaseRuns) -> PendingDigest {
         let (sender, begun) = oneshot::channel();
-        self.state.consistency().expected.lock().insert(id, ExpectedCheck { detail, begun: sender });
+        self.state.consistency().expected.lock().insert(id, ExpectedCheck { slots, detail, begun: sender });
         PendingDigest { state: Arc::clone(&self.state), id, begun }
     }
 

@@ -263,6 +263,7 @@ fn missing_settings(
     }
     let wanted = MemoryLimit {
         bytes: usize::try_from(bytes).ok().filter(|bytes| *bytes != 0),
+        data_bytes: None,
         policy: eviction(&limits.eviction).eviction(),
     };
     if engine.memory_limit_of(id) == wanted {

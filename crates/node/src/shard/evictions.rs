@@ -70,6 +70,9 @@ impl Evictions {
         let count_max = VICTIMS_PER_ENTRY + VICTIMS_PER_COMMAND * commands;
         let mut evictions = Evictions::default();
         evictions.of_node(state, &mut evictors.node, count_max);
+        if evictions.full.is_empty() && state.is_data_full() {
+            evictions.full.push(DatabaseId::DEFAULT);
+        }
         if state.is_over_limit() {
             evictions.of_databases(state, &mut evictors.own, count_max);
         } else {
@@ -84,7 +87,7 @@ impl Evictions {
     fn of_node(&mut self, state: &ShardState, evictor: &mut Evictor, count_max: usize) {
         let Some(limit) = state.memory_limit() else { return };
         let memory = state.memory();
-        let own = memory.bytes();
+        let own = memory.pinned_bytes();
         let total = memory.node().counted_bytes(limit);
         if total <= limit {
             return;
@@ -266,6 +269,25 @@ mod tests {
         leader.setting(&follower, "maxmemory", "0");
         assert_eq!(leader.call(&follower, EngineCommand::Set, &[b"key", b"other"]), "+OK\r\n");
         assert_eq!(leader.state.digest(), follower.digest());
+    }
+
+    #[test]
+    fn with_maxdata_only_what_cannot_leave_memory_counts_against_maxmemory() {
+        let mut leader = Leader::new(&Arc::default());
+        let follower = follower();
+        let empty = leader.state.memory().bytes();
+        leader.setting(&follower, "maxmemory", &(empty + 20_000).to_string());
+        leader.setting(&follower, "maxdata", &(empty + 200_000).to_string());
+        let mut set =
+            |n: usize| leader.call(&follower, EngineCommand::Set, &[&n.to_le_bytes(), &[b'x'; 1000]]);
+        let accepted = (0..300).take_while(|n| set(*n) != OOM).count();
+        assert!((150..200).contains(&accepted), "{accepted}");
+        assert_eq!(leader.state.memory().pinned_bytes(), empty);
+        assert!(leader.state.is_memory_full());
+        leader.setting(&follower, "maxdata", "1gb");
+        assert!(!leader.state.is_node_over_limit());
+        leader.setting(&follower, "maxmemory-policy", "volatile-lru");
+        assert!(leader.state.is_memory_full(), "keys that may be evicted stay in memory");
     }
 
     #[test]

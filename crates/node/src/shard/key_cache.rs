@@ -1,30 +1,73 @@
 //! Accounts for the keys that the replicas of a node hold in memory, and decides which of them spill, drop keys and checkpoint.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+};
 
-use meridian_engine::CacheUse;
+use meridian_engine::{CacheTerms, CacheUse};
+use meridian_proto::admin::Maxmemory;
+use meridian_rt::machine;
 use meridian_topology::{Feature, ShardId, WrittenFormat};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::disk_waits::DiskWaits;
+
 /// How many trees of a node merge at once.
 const MERGING_THREADS: usize = 2;
+/// A quarter of a small cache may be dirty. A checkpoint holds up to three copies of that, so a large cache allows a sixteenth.
+const SMALL_DIRTY_BYTES_MAX: usize = 64 << 20;
+/// The data that cannot be dropped may exceed the cache by a quarter, and at least by this.
+const OVERDRAFT_BYTES_MIN: usize = 256 << 20;
+/// A cache with this much room cannot fill up within a second.
+const AMPLE_BYTES: usize = 512 << 20;
 
+/// The size of a node's cache of keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CacheSize {
+    /// This many bytes.
+    Bytes(u64),
+    /// `maxmemory`, or else a share of two thirds of the machine's memory.
+    Automatic {
+        /// How many nodes divide that memory.
+        nodes: u64,
+    },
+}
+
+/// What one replica holds.
 #[derive(Clone, Copy, Debug, Default)]
-struct Share {
-    used: CacheUse,
-    /// Its resident bytes that may leave memory, as of the last time that the cache was full.
-    spillable: usize,
+pub(super) struct Share {
+    pub(super) used: CacheUse,
+    /// Its bytes that may leave memory, or have.
+    pub(super) spillable: usize,
+    /// The keys that its engine has read from disk.
+    pub(super) disk_reads: u64,
+}
+
+#[derive(Debug, Default)]
+struct Shares {
+    by_shard: BTreeMap<ShardId, Share>,
+    /// Also of the engines that are gone.
+    disk_reads: u64,
 }
 
 /// The memory for the keys of a node's replicas.
 #[derive(Debug)]
 pub struct KeyCache {
-    /// In bytes. Without one, no replica begins to spill, and none drops a key.
-    limit: Option<usize>,
+    size: CacheSize,
+    /// In bytes.
+    limit: AtomicUsize,
+    /// Whether the cluster's limits allow more data than the cache holds.
+    is_exceedable: AtomicBool,
+    is_exhausted: AtomicBool,
     format: WrittenFormat,
-    shares: Mutex<BTreeMap<ShardId, Share>>,
+    shares: Mutex<Shares>,
     pub(super) merges: Semaphore,
+    pub(super) waits: DiskWaits,
 }
 
 /// What a replica is to do about its share.
@@ -32,72 +75,133 @@ pub struct KeyCache {
 pub(super) struct Advice {
     /// The cache is so full that keys should leave it.
     pub(super) is_full: bool,
+    /// It holds far more than the limits of the cluster allow for.
+    pub(super) is_overdrawn: bool,
+    /// It will not be full soon.
+    pub(super) has_ample_room: bool,
+    /// No other replica has more resident keys that may leave memory, and this one has some.
+    pub(super) is_largest: bool,
     /// The resident bytes that it may keep.
     pub(super) bytes_max: usize,
+    pub(super) terms: CacheTerms,
     pub(super) needs_checkpoint: bool,
 }
 
+impl Default for KeyCache {
+    fn default() -> KeyCache {
+        KeyCache::empty(CacheSize::Automatic { nodes: 1 }, WrittenFormat::default())
+    }
+}
+
 impl KeyCache {
-    /// An empty cache of `limit` bytes, on a node that writes `format`.
-    pub fn new(limit: Option<u64>, format: WrittenFormat) -> Arc<KeyCache> {
-        let limit = limit.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-        Arc::new(KeyCache {
-            limit,
+    /// An empty cache on a node that writes `format`, in a cluster without limits.
+    pub fn new(size: CacheSize, format: WrittenFormat) -> Arc<KeyCache> {
+        Arc::new(KeyCache::empty(size, format))
+    }
+
+    fn empty(size: CacheSize, format: WrittenFormat) -> KeyCache {
+        let cache = KeyCache {
+            size,
+            limit: AtomicUsize::new(0),
+            is_exceedable: AtomicBool::new(true),
+            is_exhausted: AtomicBool::new(false),
             format,
             shares: Mutex::default(),
             merges: Semaphore::new(MERGING_THREADS),
-        })
+            waits: DiskWaits::default(),
+        };
+        cache.follow(None);
+        cache
     }
 
     /// Another empty cache of the same size.
     pub(crate) fn twin(&self) -> Arc<KeyCache> {
-        KeyCache::new(self.limit.map(|bytes| bytes as u64), self.format.clone())
+        KeyCache::new(self.size, self.format.clone())
     }
 
-    pub(super) fn has_limit(&self) -> bool {
-        self.limit.is_some()
+    /// Adopts the cluster's limits.
+    pub(crate) fn follow(&self, limits: Option<Maxmemory>) {
+        let limit = match (self.size, limits) {
+            (CacheSize::Bytes(bytes), _) | (CacheSize::Automatic { .. }, Some(Maxmemory { bytes, .. })) => {
+                bytes
+            }
+            (CacheSize::Automatic { nodes }, None) => machine::memory_bytes() / 3 * 2 / nodes.max(1),
+        };
+        self.limit.store(usize::try_from(limit).unwrap_or(usize::MAX), Ordering::Relaxed);
+        let is_exceedable = limits.is_none_or(|limits| limits.data_bytes() > limit);
+        self.is_exceedable.store(is_exceedable, Ordering::Relaxed);
+    }
+
+    /// In bytes.
+    pub(super) fn limit(&self) -> usize {
+        self.limit.load(Ordering::Relaxed)
     }
 
     /// Whether a replica may begin to spill. An older release could not open its files.
     pub(super) fn allows_spilling(&self) -> bool {
-        self.has_limit() && self.format.get().has(Feature::Spilling)
+        self.is_exceedable.load(Ordering::Relaxed) && self.format.get().has(Feature::Spilling)
+    }
+
+    /// Whether keys that cannot be dropped exceed the cache by far, although the limits rely on dropping them. That happens when
+    /// checkpoints fail, or databases that evict are too large.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.is_exhausted.load(Ordering::Relaxed)
     }
 
     /// The dirty bytes at which a checkpoint is due.
     pub(super) fn dirty_bytes_max(&self) -> usize {
-        self.limit.map_or(usize::MAX, |limit| limit / 4)
+        let limit = self.limit();
+        (limit / 4).min(SMALL_DIRTY_BYTES_MAX).max(limit / 16)
     }
 
     /// Updates a replica's share.
-    pub(super) fn update(&self, shard: ShardId, used: CacheUse) -> Advice {
-        let Some(limit) = self.limit else {
-            return Advice { is_full: false, bytes_max: usize::MAX, needs_checkpoint: false };
-        };
+    pub(super) fn update(&self, shard: ShardId, own: Share) -> Advice {
+        let limit = self.limit();
         let mut shares = self.shares.lock();
-        shares.entry(shard).or_default().used = used;
+        let before = shares.by_shard.insert(shard, own).unwrap_or_default();
+        shares.disk_reads += own.disk_reads.saturating_sub(before.disk_reads);
+        let movable = |share: &Share| share.spillable.saturating_sub(share.used.cold);
         let mut total = CacheUse::default();
-        let mut dirtiest = 0;
-        for share in shares.values() {
+        let mut most_dirty = 0;
+        let mut most_clean = 0;
+        let mut most_movable = 0;
+        let mut spillable = 0;
+        for share in shares.by_shard.values() {
             total += share.used;
-            dirtiest = share.used.dirty.max(dirtiest);
+            spillable += share.spillable;
+            most_dirty = share.used.dirty.max(most_dirty);
+            most_clean = share.used.clean.max(most_clean);
+            most_movable = movable(share).max(most_movable);
         }
+        let held = total.resident + total.other;
+        let overdrawn = limit.saturating_add((limit / 4).max(OVERDRAFT_BYTES_MIN));
+        self.is_exhausted.store(held - total.clean > overdrawn && self.allows_spilling(), Ordering::Relaxed);
         let full = limit / 10 * 9;
+        let keeps_recent = own.used.clean < most_clean / 8 * 7;
+        // The others drop their stale keys before the largest drops those in use.
+        let target = if keeps_recent { full - limit / 20 } else { full };
         Advice {
-            is_full: total.resident >= full,
-            bytes_max: full.saturating_sub(total.resident - used.resident),
-            needs_checkpoint: total.dirty > self.dirty_bytes_max() && used.dirty > dirtiest / 2,
+            is_full: held >= full,
+            is_overdrawn: held > overdrawn && self.format.get().has(Feature::Spilling),
+            has_ample_room: held.saturating_add(AMPLE_BYTES) < full,
+            is_largest: movable(&own) > 0 && movable(&own) == most_movable,
+            bytes_max: target.saturating_sub(held - own.used.resident),
+            terms: CacheTerms {
+                keeps_recent,
+                has_room_to_return: (held + total.cold).saturating_sub(spillable) <= overdrawn,
+            },
+            needs_checkpoint: total.dirty > self.dirty_bytes_max() && own.used.dirty > most_dirty / 2,
         }
     }
 
-    /// Notes a replica's resident bytes that may leave memory. Returns whether no other has more.
-    pub(super) fn is_largest(&self, shard: ShardId, spillable: usize) -> bool {
-        let mut shares = self.shares.lock();
-        shares.entry(shard).or_default().spillable = spillable;
-        spillable > 0 && shares.values().all(|share| share.spillable.min(share.used.resident) <= spillable)
+    /// The bytes that are only on disk, and the keys that were read from there.
+    pub(super) fn cold_totals(&self) -> (usize, u64) {
+        let shares = self.shares.lock();
+        (shares.by_shard.values().map(|share| share.used.cold).sum(), shares.disk_reads)
     }
 
     pub(super) fn remove(&self, shard: ShardId) {
-        self.shares.lock().remove(&shard);
+        self.shares.lock().by_shard.remove(&shard);
     }
 }
 
@@ -107,23 +211,62 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn the_largest_replica_spills_at_nine_tenths_and_the_dirtiest_checkpoints_at_a_quarter() {
+    const SMALL: ShardId = ShardId(1);
+    const LARGE: ShardId = ShardId(2);
+
+    fn cache(size: CacheSize) -> Arc<KeyCache> {
         let format = WrittenFormat::default();
-        let cache = KeyCache::new(Some(1000), format.clone());
-        let [small, large] = [1, 2].map(ShardId);
-        let used = |resident, dirty| CacheUse { resident, dirty, ..CacheUse::default() };
-        assert!(!cache.update(small, used(300, 0)).is_full);
-        assert!(!cache.update(large, used(599, 0)).is_full);
-        assert_eq!(
-            cache.update(large, used(600, 200)),
-            Advice { is_full: true, bytes_max: 600, needs_checkpoint: false }
-        );
-        assert!(cache.is_largest(large, 600) && !cache.is_largest(small, 300));
-        assert!(!cache.update(small, used(300, 51)).needs_checkpoint);
-        assert!(cache.update(large, used(600, 200)).needs_checkpoint);
+        let cache = KeyCache::new(size, format.clone());
         assert!(!cache.allows_spilling());
         format.raise(Format::NEWEST);
-        assert!(cache.allows_spilling());
+        cache
+    }
+
+    fn share(resident: usize, dirty: usize) -> Share {
+        let used = CacheUse { resident, dirty, clean: resident - dirty, ..CacheUse::default() };
+        Share { used, spillable: resident, disk_reads: 0 }
+    }
+
+    #[test]
+    fn the_largest_replica_spills_at_nine_tenths_and_the_dirtiest_checkpoints_at_a_quarter() {
+        let cache = cache(CacheSize::Bytes(1000));
+        assert!(!cache.update(SMALL, share(300, 0)).is_full);
+        assert!(!cache.update(LARGE, share(599, 0)).is_full);
+        let advice = cache.update(LARGE, share(600, 200));
+        assert!(
+            advice.is_full && advice.is_largest && !advice.terms.keeps_recent && !advice.needs_checkpoint
+        );
+        assert_eq!(advice.bytes_max, 600);
+        let advice = cache.update(SMALL, share(300, 51));
+        assert!(!advice.is_largest && advice.terms.keeps_recent && !advice.needs_checkpoint);
+        assert_eq!(advice.bytes_max, 250);
+        assert!(cache.update(LARGE, share(600, 200)).needs_checkpoint);
+    }
+
+    #[test]
+    fn a_node_spills_only_if_the_limits_allow_more_data_than_its_cache_holds() {
+        let follow = |size, limits: Option<(u64, u64)>| {
+            let cache = cache(size);
+            cache.follow(limits.map(|(bytes, maxdata)| Maxmemory { bytes, maxdata, ..Maxmemory::default() }));
+            (cache.limit() as u64, cache.allows_spilling())
+        };
+        let automatic = CacheSize::Automatic { nodes: 2 };
+        assert_eq!(follow(automatic, None), (machine::memory_bytes() / 3, true));
+        assert_eq!(follow(automatic, Some((100, 0))), (100, false));
+        assert_eq!(follow(automatic, Some((100, 900))), (100, true));
+        assert_eq!(follow(CacheSize::Bytes(50), Some((100, 0))), (50, true));
+        assert_eq!(follow(CacheSize::Bytes(900), Some((100, 900))), (900, false));
+    }
+
+    #[test]
+    fn keys_that_cannot_be_dropped_exhaust_the_cache() {
+        let cache = cache(CacheSize::Bytes(4 << 30));
+        assert!(cache.update(LARGE, share(6 << 30, 5 << 30)).terms.has_room_to_return);
+        assert!(!cache.is_exhausted());
+        cache.update(LARGE, share(6 << 30, (5 << 30) + 1));
+        assert!(cache.is_exhausted());
+        let evicting = Share { used: CacheUse { cold: 6 << 30, ..CacheUse::default() }, ..Share::default() };
+        assert!(!cache.update(LARGE, evicting).terms.has_room_to_return);
+        assert!(!cache.is_exhausted());
     }
 }

@@ -1,10 +1,11 @@
 //! Measures the load, capacity and write latencies of this node's shards. The meta leader uses the first two to move
 //! databases, replicas and leaders.
 
+use meridian_engine::MemoryLimit;
 use meridian_meta::gauge::{self, ReplicaReading};
 use meridian_proto::{
     activity::Timing,
-    admin::{Maxmemory, ReportRequest},
+    admin::{self, Maxmemory, ReportRequest},
 };
 use meridian_rt::Histogram;
 use meridian_rt::{clock::Instant, machine};
@@ -16,6 +17,19 @@ use crate::profile::Profiler;
 /// One stage of a write: its name and its latencies.
 pub type WriteStage = (&'static str, Histogram);
 
+/// The tree of a node's data, a rebuild of it or a snapshot in transit, and the log take up to this many times the data.
+const DISK_PER_DATA: u64 = 3;
+
+/// The limits of a node, from the settings of a replica; `None` without `maxmemory`.
+pub(super) fn limits_of(MemoryLimit { bytes, data_bytes, policy }: MemoryLimit) -> Option<Maxmemory> {
+    Some(Maxmemory {
+        bytes: bytes? as u64,
+        maxdata: data_bytes.unwrap_or(0) as u64,
+        evicts_any_key: policy.is_some_and(|policy| !policy.volatile),
+        has_policy: policy.is_some(),
+    })
+}
+
 impl Shard {
     pub(crate) fn profiler(&self) -> &Profiler {
         &self.state.profiler
@@ -26,16 +40,13 @@ impl Shard {
         self.state.try_with_engine(|engine| engine.slot_sizes(database))
     }
 
-    fn maxmemory(&self) -> Option<Maxmemory> {
-        let bytes = self.state.memory_limit()? as u64;
-        Some(Maxmemory { bytes, evicts_any_key: self.state.evicts_any_key() })
-    }
-
     fn reading(&self) -> ReplicaReading<'_> {
         ReplicaReading {
             shard: self.id,
             memory_bytes: self.state.memory().bytes() as u64,
-            maxmemory: self.maxmemory(),
+            spillable_bytes: self.state.memory().bytes().saturating_sub(self.state.memory().pinned_bytes())
+                as u64,
+            maxmemory: self.state.limits(),
             leads: self.group.can_read(),
             is_filling: self.state.generation().is_none() || !self.group.has_applied_its_membership(),
             busy: self.state.busy(),
@@ -63,9 +74,9 @@ impl Shards {
         ]
     }
 
-    /// The settings `maxmemory` and `maxmemory-policy`, also on a node without a replica.
+    /// The settings `maxmemory`, `maxdata` and `maxmemory-policy`, also on a node without a replica.
     pub(crate) fn maxmemory(&self) -> Option<Maxmemory> {
-        self.gauge.lock().maxmemory(self.all().iter().map(|shard| shard.maxmemory()))
+        self.gauge.lock().maxmemory(self.all().iter().map(|shard| shard.state.limits()))
     }
 
     /// The setting `maxmemory`, if it sets a limit.
@@ -76,6 +87,31 @@ impl Shards {
     /// The memory available for data on this node, in bytes: `maxmemory`, or else the machine's memory.
     pub(crate) fn memory_limit(&self) -> u64 {
         self.maxmemory_bytes().unwrap_or_else(machine::memory_bytes)
+    }
+
+    /// Takes the limits from the meta leader, which apply while no replica has any.
+    pub(crate) fn follow_limits(&self, of_cluster: Option<Maxmemory>) {
+        self.gauge.lock().cluster_maxmemory = of_cluster;
+        self.key_cache.follow(self.maxmemory());
+    }
+
+    /// Where the data of the replicas lies.
+    pub fn cache_figures(&self) -> admin::KeyCache {
+        let (cold_bytes, disk_reads) = self.key_cache.cold_totals();
+        let (recent, span) = self.key_cache.waits.recent(Instant::now());
+        admin::KeyCache {
+            spillable_bytes: self.memory.bytes().saturating_sub(self.memory.pinned_bytes()) as u64,
+            memory_limit_bytes: self.memory_limit(),
+            settings: self.maxmemory(),
+            cold_bytes: cold_bytes as u64,
+            cache_bytes: self.key_cache.limit() as u64,
+            disk_capacity_bytes: self.volume_bytes / DISK_PER_DATA,
+            disk_reads,
+            recent_ms: span.as_millis() as u64,
+            recent_reads: recent.reads,
+            recent_read_micros: recent.reading.as_micros() as u64,
+            recent_stall_micros: recent.stalled.as_micros() as u64,
+        }
     }
 
     /// The part of a heartbeat that describes the node's capacity and load.
@@ -91,6 +127,7 @@ impl Shards {
                 .and_then(|shard| shard.profiler().report(busy, load.memory_bytes));
         }
         let measure = |id, shard| self.get(shard).filter(|shard| shard.group.can_read())?.slot_sizes(id);
-        ReportRequest { slot_sizes: gauge::slot_sizes(map, measure), ..report }
+        let disk_capacity_bytes = self.volume_bytes / DISK_PER_DATA;
+        ReportRequest { slot_sizes: gauge::slot_sizes(map, measure), disk_capacity_bytes, ..report }
     }
 }

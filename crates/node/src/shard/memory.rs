@@ -4,6 +4,8 @@
 //! share after every entry. When the total exceeds the limit, the leaders evict in proportion to their shares, so that
 //! together they free the excess.
 //!
+//! With `maxdata`, that limits the total, and only the *pinned* data counts against `maxmemory`: what cannot leave memory.
+//!
 //! Slots that move between two replicas of one node count once, so that their move evicts nothing and refuses no write.
 
 use std::{
@@ -34,6 +36,7 @@ struct MoveEnd {
 #[derive(Debug, Default)]
 pub struct NodeMemory {
     bytes: AtomicUsize,
+    pinned: AtomicUsize,
     peak: AtomicUsize,
     keys: AtomicUsize,
     expiring: AtomicUsize,
@@ -48,18 +51,31 @@ pub struct NodeMemory {
 }
 
 impl NodeMemory {
-    /// Bytes of data.
+    /// Bytes of data, wherever it lies.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// The bytes that count against this `maxmemory`.
-    pub(super) fn counted_bytes(&self, limit: usize) -> usize {
-        let duplicates = self.duplicates.load(Ordering::Relaxed).min(limit / DUPLICATES_DIVISOR as usize);
-        self.bytes().saturating_sub(duplicates)
+    /// The part of them that is pinned.
+    pub fn pinned_bytes(&self) -> usize {
+        self.pinned.load(Ordering::Relaxed)
     }
 
-    /// The peak of `bytes`.
+    /// The bytes that count against this `maxmemory`.
+    pub(super) fn counted_bytes(&self, limit: usize) -> usize {
+        self.pinned_bytes().saturating_sub(self.duplicates_within(limit))
+    }
+
+    /// Whether more than this `maxdata` counts against the node.
+    pub(super) fn exceeds_data_limit(&self, limit: usize) -> bool {
+        self.bytes().saturating_sub(self.duplicates_within(limit)) > limit
+    }
+
+    fn duplicates_within(&self, limit: usize) -> usize {
+        self.duplicates.load(Ordering::Relaxed).min(limit / DUPLICATES_DIVISOR as usize)
+    }
+
+    /// The peak of `pinned_bytes`.
     pub fn peak(&self) -> usize {
         self.peak.load(Ordering::Relaxed)
     }
@@ -80,12 +96,23 @@ impl NodeMemory {
     }
 }
 
+/// What one replica holds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Held {
+    pub(super) bytes: usize,
+    /// The part of `bytes` that counts against `maxmemory`.
+    pub(super) pinned: usize,
+    pub(super) keys: usize,
+    pub(super) expiring: usize,
+}
+
 /// One replica's share of the node's totals. Dropping it subtracts the share.
 #[derive(Debug)]
 pub(super) struct ReplicaMemory {
     node: Arc<NodeMemory>,
     shard: ShardId,
     bytes: AtomicUsize,
+    pinned: AtomicUsize,
     keys: AtomicUsize,
     expiring: AtomicUsize,
     has_moves: AtomicBool,
@@ -94,8 +121,8 @@ pub(super) struct ReplicaMemory {
 impl ReplicaMemory {
     pub(super) fn new(node: Arc<NodeMemory>, shard: ShardId) -> ReplicaMemory {
         node.shards.lock().insert(shard);
-        let [bytes, keys, expiring] = [0; 3].map(AtomicUsize::new);
-        ReplicaMemory { node, shard, bytes, keys, expiring, has_moves: AtomicBool::new(false) }
+        let [bytes, pinned, keys, expiring] = [0; 4].map(AtomicUsize::new);
+        ReplicaMemory { node, shard, bytes, pinned, keys, expiring, has_moves: AtomicBool::new(false) }
     }
 
     pub(super) fn node(&self) -> &Arc<NodeMemory> {
@@ -106,14 +133,19 @@ impl ReplicaMemory {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    pub(super) fn pinned_bytes(&self) -> usize {
+        self.pinned.load(Ordering::Relaxed)
+    }
+
     /// The number of keys; with `expiring`, only of those that have an expiry.
     pub(super) fn keys(&self, expiring: bool) -> usize {
         if expiring { &self.expiring } else { &self.keys }.load(Ordering::Relaxed)
     }
 
     /// Updates the replica's share, and wakes the proposers to evict if the node holds more than `limit`.
-    pub(super) fn set(&self, bytes: usize, keys: usize, expiring: usize, limit: Option<usize>) {
-        let sum = replace(&self.node.bytes, &self.bytes, bytes);
+    pub(super) fn set(&self, Held { bytes, pinned, keys, expiring }: Held, limit: Option<usize>) {
+        replace(&self.node.bytes, &self.bytes, bytes);
+        let sum = replace(&self.node.pinned, &self.pinned, pinned);
         self.node.peak.fetch_max(sum, Ordering::Relaxed);
         replace(&self.node.keys, &self.keys, keys);
         replace(&self.node.expiring, &self.expiring, expiring);
@@ -153,7 +185,7 @@ impl ReplicaMemory {
     /// Removes the share of a replica that is closed.
     pub(super) fn clear(&self) {
         self.node.shards.lock().remove(&self.shard);
-        self.set(0, 0, 0, None);
+        self.set(Held::default(), None);
         self.set_moving(std::iter::empty());
     }
 }
@@ -167,7 +199,7 @@ fn replace(sum: &AtomicUsize, part: &AtomicUsize, new: usize) -> usize {
 
 impl Drop for ReplicaMemory {
     fn drop(&mut self) {
-        self.set(0, 0, 0, None);
+        self.set(Held::default(), None);
     }
 }
 
@@ -175,19 +207,23 @@ impl Drop for ReplicaMemory {
 mod tests {
     use super::*;
 
+    fn held(bytes: usize, keys: usize, expiring: usize) -> Held {
+        Held { bytes, pinned: bytes, keys, expiring }
+    }
+
     #[test]
     fn parts_add_up_and_wake_when_there_is_too_much() {
         let node = Arc::new(NodeMemory::default());
         let pressure = node.pressure();
         let one = ReplicaMemory::new(Arc::clone(&node), ShardId(1));
         let other = ReplicaMemory::new(Arc::clone(&node), ShardId(2));
-        one.set(100, 5, 2, Some(150));
-        other.set(50, 1, 1, Some(150));
+        one.set(held(100, 5, 2), Some(150));
+        other.set(held(50, 1, 1), Some(150));
         assert_eq!((node.bytes(), node.keys(false), node.keys(true)), (150, 6, 3));
         assert!(!pressure.has_changed().unwrap());
-        one.set(101, 5, 2, Some(150));
+        one.set(held(101, 5, 2), Some(150));
         assert!(pressure.has_changed().unwrap());
-        one.set(20, 1, 0, None);
+        one.set(held(20, 1, 0), None);
         assert_eq!((node.bytes(), one.bytes(), node.keys(false), node.keys(true)), (70, 20, 2, 1));
         drop(other);
         assert_eq!((node.bytes(), node.keys(false), node.keys(true)), (20, 1, 0));
@@ -202,7 +238,7 @@ mod tests {
             let from = (at == 1).then_some(ShardId(1));
             let moving = moving.map(|bytes| MovingBytes { database: DatabaseId(1), version: 2, bytes, from });
             replicas[at].set_moving(moving.into_iter());
-            replicas[at].set(bytes, 0, 0, None);
+            replicas[at].set(held(bytes, 0, 0), None);
             node.counted_bytes(600)
         };
         assert_eq!(counted(0, 500, None), 500);

@@ -1,6 +1,7 @@
 //! Implements a replica's Raft state machine: the engine behind a lock.
 
 mod checkpoints;
+mod fetching;
 mod snapshots;
 pub(super) mod spilling;
 
@@ -22,6 +23,7 @@ use meridian_engine::{
     LateReply, MemoryLimit, Moment, ReadError, ReadMode, ReadOutcome, SectionResult, Victim, entry,
 };
 use meridian_meta::gauge::BusyTime;
+use meridian_proto::admin::Maxmemory;
 use meridian_raft::{Expansion, ProposalReply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
@@ -40,7 +42,7 @@ use super::{
     engine_lock::{EngineLock, OwnedReadGuard},
     fairness::Fairness,
     lazy_free::LazyFreeCounters,
-    memory::{NodeMemory, ReplicaMemory},
+    memory::{Held, NodeMemory, ReplicaMemory},
     scripts::ReadOnlyScripts,
     search::ShardIndexes,
     spooler::{SpoolMemory, Spooler},
@@ -76,6 +78,8 @@ pub struct ShardState {
     memory: ReplicaMemory,
     /// The node's `maxmemory` in bytes; 0 means no limit.
     memory_limit: AtomicUsize,
+    /// The same for `maxdata`.
+    data_limit: AtomicUsize,
     /// Whether any database exceeds its own memory limit.
     over_limit: AtomicBool,
     /// The keys that the node's eviction policy may evict, as an [`Evictable`].
@@ -189,6 +193,7 @@ impl ShardState {
             clock: ShardClock::new(clock),
             memory: ReplicaMemory::new(memory, shard),
             memory_limit: AtomicUsize::new(0),
+            data_limit: AtomicUsize::new(0),
             over_limit: AtomicBool::new(false),
             evictable: AtomicU8::new(Evictable::None as u8),
             fairness: Fairness::default(),
@@ -438,21 +443,44 @@ impl ShardState {
         Some(self.memory_limit.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
     }
 
-    pub(super) fn evicts_any_key(&self) -> bool {
-        self.evictable.load(Ordering::Relaxed) == Evictable::All as u8
+    /// The node's `maxdata` in bytes, if set.
+    pub(super) fn data_limit(&self) -> Option<usize> {
+        Some(self.data_limit.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
     }
 
-    /// Whether the node exceeds `maxmemory` and this replica has no evictable keys. Takes no lock.
+    /// The node's limits, as this replica has them; `None` without `maxmemory`.
+    pub(super) fn limits(&self) -> Option<Maxmemory> {
+        let evictable = self.evictable.load(Ordering::Relaxed);
+        Some(Maxmemory {
+            bytes: self.memory_limit()? as u64,
+            maxdata: self.data_limit().unwrap_or(0) as u64,
+            evicts_any_key: evictable == Evictable::All as u8,
+            has_policy: evictable != Evictable::None as u8,
+        })
+    }
+
+    /// Whether the node exceeds a limit, and no eviction from this replica would help. Takes no lock.
     pub(super) fn is_memory_full(&self) -> bool {
         let evictable = self.evictable.load(Ordering::Relaxed);
-        self.is_node_over_limit()
-            && (evictable == Evictable::None as u8
-                || self.memory.keys(evictable == Evictable::Volatile as u8) == 0)
+        self.is_data_full()
+            || self.exceeds_maxmemory()
+                && (evictable == Evictable::None as u8
+                    || self.memory.keys(evictable == Evictable::Volatile as u8) == 0)
     }
 
-    /// Whether more than `maxmemory` counts against the node.
+    /// Whether the node exceeds any of its limits.
     pub(super) fn is_node_over_limit(&self) -> bool {
+        self.exceeds_maxmemory() || self.is_data_full()
+    }
+
+    fn exceeds_maxmemory(&self) -> bool {
         self.memory_limit().is_some_and(|limit| self.memory.node().counted_bytes(limit) > limit)
+    }
+
+    /// Whether the node exceeds `maxdata`, or cannot move enough of its data out of memory.
+    pub(super) fn is_data_full(&self) -> bool {
+        self.data_limit().is_some_and(|limit| self.memory.node().exceeds_data_limit(limit))
+            || self.is_cache_exhausted()
     }
 
     /// The cooldowns of databases after heavy work.
@@ -575,7 +603,7 @@ impl ShardState {
             return;
         }
         self.over_limit.store(engine.over_limit().len() > 0, Ordering::Relaxed);
-        let MemoryLimit { bytes: limit, policy } = engine.memory_limit();
+        let MemoryLimit { bytes: limit, data_bytes, policy } = engine.memory_limit();
         let evictable = match policy {
             None => Evictable::None,
             Some(policy) if policy.volatile => Evictable::Volatile,
@@ -585,7 +613,12 @@ impl ShardState {
         self.memory_limit.store(limit.unwrap_or(0), Ordering::Relaxed);
         let (keys, expiring) = engine.key_counts();
         self.memory.set_moving(engine.moving_bytes());
-        self.memory.set(engine.data_bytes(), keys, expiring, limit);
+        self.data_limit.store(data_bytes.unwrap_or(0), Ordering::Relaxed);
+        let bytes = engine.data_bytes();
+        // With `maxmemory` alone, all data counts against it, wherever it lies.
+        let may_spill = data_bytes.is_some() || limit.is_none() && self.spilled().is_some();
+        let pinned = if may_spill { bytes - engine.spillable_bytes() } else { bytes };
+        self.memory.set(Held { bytes, pinned, keys, expiring }, limit);
     }
 
     /// When the next key expires or other timed work is due, in milliseconds since 1970.
@@ -658,8 +691,7 @@ impl StateMachine for ShardState {
                 self.durability.set(engine.durability());
             }
             self.consistency.applied(index, engine);
-            if let Some(id) = applied.check {
-                self.consistency.begin_check(id, engine);
+            if applied.check.is_some_and(|id| !self.consistency.begin_check(id, engine)) {
                 self.indexes.audit();
             }
             self.indexes.wake(applied.reindex);
@@ -726,7 +758,12 @@ impl StateMachine for ShardState {
     }
 
     fn backpressure(&self) -> Option<BoxFuture<'static, ()>> {
-        self.spilled()?.backpressure()
+        let spill = self.spilled()?;
+        spill.backpressure().or_else(|| spill.fetches.pending(self.index() + 1))
+    }
+
+    fn prepare(&self, index: u64, payload: &Bytes) {
+        self.fetch_ahead(index, payload);
     }
 
     fn expansion(&self, snapshot: u128, first_chunk: &[u8]) -> io::Result<Option<Expansion>> {

@@ -58,6 +58,9 @@ impl Shard {
             indexes: self.index_statistics(&figures),
             term: Some(status.term),
             default_data_bytes: totals.default_data_bytes as u64,
+            cold_bytes: totals.cold_bytes as u64,
+            disk_reads: totals.disk_reads,
+            maxdata: self.state.data_limit().unwrap_or(0) as u64,
         })
     }
 
@@ -92,6 +95,8 @@ fn database(stats: &DatabaseStats, busy: Duration) -> DatabaseStatistics {
     DatabaseStatistics {
         database: stats.database.0,
         data_bytes: stats.data_bytes as u64,
+        cold_bytes: stats.cold_bytes as u64,
+        disk_reads: stats.disk_reads,
         expired_keys: stats.expired_keys,
         expired_fields: stats.expired_fields,
         evicted_keys: stats.evicted_keys,

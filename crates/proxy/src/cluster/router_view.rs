@@ -121,6 +121,8 @@ fn seen_from(database: DatabaseId, router: &Router, shard: ShardStatistics) -> O
         memory_bytes: own.data_bytes,
         node_data_bytes: own.data_bytes,
         node_data_bytes_peak: own.data_bytes,
+        cold_bytes: own.cold_bytes,
+        disk_reads: own.disk_reads,
         maxmemory: known.memory_limit(),
         maxmemory_policy: if policy.is_empty() { "noeviction".to_owned() } else { policy.clone() },
         expired_keys: own.expired_keys,
@@ -269,6 +271,9 @@ impl ClusterView for RouterView {
                 memory.shards += shard.memory_bytes;
                 memory.log += shard.log_bytes;
                 memory.limit = shard.maxmemory;
+                memory.data_limit = shard.maxdata;
+                memory.cold += shard.cold_bytes;
+                memory.disk_reads += shard.disk_reads;
                 memory.policy = shard.maxmemory_policy;
                 counted.hits += shard.hits;
                 counted.misses += shard.misses;
@@ -313,10 +318,16 @@ impl ClusterView for RouterView {
             }
         }
         let admin = self.router.admin();
+        let limits = map.databases.get(&self.database).map(|own| own.limits.clone());
         Box::pin(async move {
             let admin = &admin;
+            let limits = limits.as_ref();
             let nodes = held.into_iter().map(|(node, slots)| async move {
-                HoldingNode { node, slots, memory: admin.node_memory(node).await.map(|(memory, _)| memory) }
+                HoldingNode {
+                    node,
+                    slots,
+                    memory: admin.node_memory(node, limits).await.map(|(memory, _)| memory),
+                }
             });
             join_all(nodes).await
         })

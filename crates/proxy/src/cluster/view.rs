@@ -98,6 +98,12 @@ pub struct MemoryUse {
     pub peak: u64,
     /// Bytes of all shards, each counted once.
     pub shards: u64,
+    /// The part of `shards` that their leaders have only on disk.
+    pub cold: u64,
+    /// The keys that the leaders have read from disk for commands.
+    pub disk_reads: u64,
+    /// The `maxdata` of a node, in bytes; 0 means none.
+    pub data_limit: u64,
     /// Large values that are to be freed in the background.
     pub values_to_free: u64,
     /// Bytes of the shard leaders' Raft logs.

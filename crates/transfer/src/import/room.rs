@@ -13,7 +13,7 @@ use crate::{
     key_weight,
 };
 
-const ADVICE: &str = "raise `maxmemory`, or add nodes and spread the database over more shards";
+const ADVICE: &str = "raise `maxdata` or `maxmemory`, or add nodes and spread the database over more shards";
 
 /// A node with replicas of the target.
 #[derive(Debug, PartialEq, Eq)]
@@ -135,7 +135,7 @@ impl RoomGuard {
             let (node, Shortage { needed, limit }) = bound.unwrap_or(so_far);
             let about = if bound.is_some() { "up to" } else { "at least" };
             Err(target.failed(format!(
-                "the keys do not fit, and nothing was written: with them node {node} needs {about} {needed} bytes, but its memory or `maxmemory` is {limit}, of which an import leaves a twentieth free: {ADVICE}"
+                "the keys do not fit, and nothing was written: with them node {node} needs {about} {needed} bytes, but its memory, `maxdata` or `maxmemory` is {limit}, of which an import leaves a twentieth free: {ADVICE}"
             )))
         })
     }
@@ -158,7 +158,7 @@ impl RoomGuard {
         for (node, memory) in self.holders.iter().filter_map(|holder| Some((holder.node, holder.memory?))) {
             credit = credit.min(memory.credit_after(weight).map_err(|Shortage { needed, limit }| {
                 target.failed::<TransferError>(format!(
-                    "node {node} is nearly full, with {needed} bytes of its memory or `maxmemory` of {limit}: {ADVICE}"
+                    "node {node} is nearly full, with {needed} bytes of its memory, `maxdata` or `maxmemory` of {limit}: {ADVICE}"
                 ))
             })?);
         }

@@ -86,7 +86,9 @@ impl SourceReader {
         let mut sum = Some(0);
         for node in server.masters() {
             let info = server.call(0, RoutedRequest::at(&node, &[b"INFO", b"memory"]))?;
-            let used = info.as_str().and_then(|info| info_field(info, "used_memory")?.parse::<u64>().ok());
+            let number = |name| info_field(info.as_str()?, name)?.parse::<u64>().ok();
+            // Another meridian may keep most of its data on disk.
+            let used = number("used_memory").max(number("meridian_data_bytes"));
             sum = sum.zip(used).map(|(sum, used)| sum + used);
         }
         Ok(sum.map(Footprint::even))

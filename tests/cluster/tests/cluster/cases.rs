@@ -34,12 +34,28 @@ fn a_cluster_answers_every_case() {
     });
 }
 
-/// One node never spills, one spills into a tree and keeps no clean key, and one drops every key after each entry.
+/// One node drops every key after each entry, one spills into a tree, and one never spills.
 #[test]
 fn every_case_holds_with_any_cache() {
-    let Some(setup) = crate::spilling::setup(3) else { return };
-    setup.run_unformed(|cluster| {
-        crate::spilling::form(cluster, &["empty", "0", ""])?;
+    if !cfg!(debug_assertions) {
+        return meridian_testkit::skip("only a debug build has an empty cache")
+            .expect("the test may be skipped");
+    }
+    let binary = meridian_testkit::test_build().expect("the tests are built with a binary");
+    Setup::new(3).shards(1).binary(binary).run_unformed(|cluster| {
+        for (node, variable) in
+            [("TEST_KEY_CACHE", "empty"), ("MERIDIAN_CACHE", "1mb")].into_iter().enumerate()
+        {
+            cluster.node(node).kill();
+            cluster.node(node).set_environment([variable]);
+            cluster.start_node(node)?;
+        }
+        cluster.init()?;
+        cluster.wait_ready()?;
+        cluster.client(0)?.call(&["SET", "beyond-the-cache", &"x".repeat(2 << 20)])?;
+        until(WITHIN, "a tree", || {
+            cluster.nodes()[1].data().join("trees").read_dir().is_ok_and(|mut trees| trees.next().is_some())
+        })?;
         every_case(cluster, 0, Protocol::Resp2, |wanted, _| wanted.to_owned())?;
         crate::consistency::wait_equal(cluster)
     });

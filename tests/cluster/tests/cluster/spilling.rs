@@ -1,4 +1,6 @@
-//! Replicas that keep their keys on disk. Only a debug build takes the size of its cache from the environment.
+//! Replicas that keep their keys on disk.
+
+mod limits;
 
 use std::{
     fs,
@@ -8,29 +10,27 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use meridian_testkit::{Client, Cluster, Load, LoadOptions, Setup, Tmpfs, Value, binary, test_build, until};
+use meridian_testkit::{Client, Cluster, Load, LoadOptions, Setup, Tmpfs, Value, binary, until};
 
 use crate::{
     WITHIN,
     consistency::{expect, wait_equal},
 };
 
-const VARIABLE: &str = "TEST_KEY_CACHE";
-const SMALL: &str = "1000000";
+const VARIABLE: &str = "MERIDIAN_CACHE";
+const SMALL: &str = "1mb";
+/// The default cache, which these tests never fill.
+const LARGE: &str = "0";
 /// With their values, ten times as much as [`SMALL`].
 const KEYS: usize = 10_000;
 const PLANTED: &str = "planted-text";
 
-pub(crate) fn setup(nodes: usize) -> Option<Setup> {
-    if !cfg!(debug_assertions) {
-        meridian_testkit::skip("only a debug build has a cache").expect("the test may be skipped");
-        return None;
-    }
-    Some(Setup::new(nodes).shards(1).binary(test_build().expect("the tests are built with a binary")))
+fn setup(nodes: usize) -> Setup {
+    Setup::new(nodes).shards(1)
 }
 
 /// Forms a cluster whose nodes have these caches.
-pub(crate) fn form(cluster: &mut Cluster, caches: &[&str]) -> Result<()> {
+fn form(cluster: &mut Cluster, caches: &[&str]) -> Result<()> {
     for (node, cache) in caches.iter().enumerate() {
         cluster.node(node).kill();
         cluster.node(node).set_environment([(VARIABLE, cache)]);
@@ -89,9 +89,9 @@ fn load(cluster: &Cluster) -> Load {
 
 #[test]
 fn spilled_replicas_survive_kills_equal_one_that_never_spills_and_free_their_disk() {
-    let Some(setup) = setup(3) else { return };
+    let setup = setup(3);
     setup.run_unformed(|cluster| {
-        form(cluster, &[SMALL, "0", ""])?;
+        form(cluster, &[SMALL, "2mb", LARGE])?;
         let load = load(cluster);
         fill(&mut cluster.client(0)?)?;
         wait_spilled(cluster, 0)?;
@@ -119,7 +119,7 @@ fn spilled_replicas_survive_kills_equal_one_that_never_spills_and_free_their_dis
 
 #[test]
 fn a_replica_whose_rows_are_damaged_stops_and_is_rebuilt_from_spilled_peers() {
-    let Some(setup) = setup(3) else { return };
+    let setup = setup(3);
     let errors = ["the replica has stopped", "keys on disk cannot be read", "lsm_tree", "openraft"];
     errors.into_iter().fold(setup, Setup::expect_error).run_unformed(|cluster| {
         form(cluster, &[SMALL; 3])?;
@@ -163,7 +163,7 @@ fn a_replica_whose_rows_are_damaged_stops_and_is_rebuilt_from_spilled_peers() {
 
 #[test]
 fn a_tree_is_encrypted_and_changes_its_key_by_a_rebuild() {
-    let Some(setup) = setup(1) else { return };
+    let setup = setup(1);
     setup.run_unformed(|cluster| {
         form(cluster, &[SMALL])?;
         fill(&mut cluster.client(0)?)?;
@@ -192,7 +192,7 @@ fn a_tree_is_encrypted_and_changes_its_key_by_a_rebuild() {
 
 #[test]
 fn a_flush_brings_back_a_node_whose_disk_is_full() -> Result<()> {
-    let Some(setup) = setup(1) else { return Ok(()) };
+    let setup = setup(1);
     let folder = tempfile::tempdir()?;
     let Some(disk) = Tmpfs::mount(&folder.path().join("disk"), 60 << 20)? else { return Ok(()) };
     setup.expect_error("os error 28").expect_error("StorageFull").run_unformed(|cluster| {

@@ -86,7 +86,8 @@ fn reply(applied: &Applied) -> String {
 
 /// The digest without the account of work, which a trial charges more.
 fn digest(engine: &mut Engine) -> u128 {
-    let (_, others) = engine.begin_digest(1, BTreeSet::new()).expect("no other is running");
+    let (_, others) =
+        engine.begin_digest(1, meridian_topology::all_slots(), BTreeSet::new()).expect("no other is running");
     engine.end_copy(1);
     engine.digest().wrapping_sub(*others.sums.get(&DigestPart::Other("deferrals".to_owned())).unwrap_or(&0))
 }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     invariants::Violation,
-    node::{key_cache_bytes, master_keys},
+    node::{key_cache, master_keys},
     scenario::node_name,
     world::{PORT, address},
 };
@@ -118,7 +118,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
             segment_bytes: 64 << 10,
             cache_bytes: 64 << 10,
             snapshot_log_bytes: 8 << 10,
-            key_cache_bytes: key_cache_bytes(host),
+            key_cache: key_cache(host),
             spool_bytes: plan.and_then(|plan| plan.spool_bytes).unwrap_or(LogLimits::default().spool_bytes),
             ..LogLimits::default()
         },

@@ -18,7 +18,7 @@ use meridian_rt::{
 use meridian_topology::{DatabaseChange, Epoch, Limits, NodeId, Placement, Zone};
 use tokio::sync::mpsc;
 
-use super::{DATA, Failed, Order, key_cache_bytes, obey, report_homes, report_readers, wired::CACHE_BYTES};
+use super::{DATA, Failed, Order, key_cache, obey, report_homes, report_readers, wired::CACHE_BYTES};
 use crate::{
     client,
     invariants::no_divergence,
@@ -78,7 +78,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
             segment_bytes: world.scenario.segment_bytes,
             cache_bytes: CACHE_BYTES,
             snapshot_log_bytes: world.scenario.snapshot_log_bytes,
-            key_cache_bytes: key_cache_bytes(host),
+            key_cache: key_cache(host),
             ..LogLimits::default()
         },
         settings: [(meridian_topology::ClusterSetting::RebalanceAfter, "0ms")].into_iter().collect(),

@@ -20,7 +20,7 @@ use meridian_topology::{ClusterMap, Format, NodeId};
 use tokio::sync::{mpsc, watch};
 use tonic::service::Routes;
 
-use super::{DATA, Failed, Order, key_cache_bytes, obey, report_readers};
+use super::{DATA, Failed, Order, key_cache, obey, report_readers};
 use crate::{
     client,
     invariants::no_divergence,
@@ -91,11 +91,11 @@ async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::Unbounde
     tokio::spawn(
         net::server().add_routes(checker.add_service_to(routes)).serve_with_incoming(net::incoming(listener)),
     );
-    let key_cache = KeyCache::new(key_cache_bytes(node), shards.format().clone());
+    let cache = KeyCache::new(key_cache(node), shards.format().clone());
     for shard in &world.scenario.shards {
         let state =
             ShardState::new(*shard, HASH_SEED, Arc::clone(shards.memory()), Arc::clone(shards.clock()));
-        state.spill_into(&snapshots, Arc::clone(&key_cache));
+        state.spill_into(&snapshots, Arc::clone(&cache));
         let group = host.open(*shard, Arc::clone(&state) as _).await?;
         if world.scenario.voters.first() == Some(&node) {
             match group.bootstrap(world.scenario.voters.clone()).await {

@@ -94,7 +94,7 @@ fn elements(reader: &Reader<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, bool), Rep
 /// Resolves a BY or GET pattern for an element to a string value, or to a hash field after `->`, and charges for the
 /// work.
 fn looked_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Result<Option<Vec<u8>>, ReplyError> {
-    let value = look_up(reader, pattern, element);
+    let value = look_up(reader, pattern, element)?;
     reader
         .meter()
         .spend(ELEMENT + (pattern.len() + element.len()) / 2 + value.as_ref().map_or(0, Vec::len) / 8)?;
@@ -108,11 +108,11 @@ fn kept(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Result<Option<Ve
     Ok(value)
 }
 
-fn look_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
+fn look_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Result<Option<Vec<u8>>, ReplyError> {
     if pattern == b"#" {
-        return Some(element.to_vec());
+        return Ok(Some(element.to_vec()));
     }
-    let star = pattern.iter().position(|byte| *byte == b'*')?;
+    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
     let before = &pattern[..star];
     let behind = &pattern[star + 1..];
     let arrow = behind.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < behind.len());
@@ -121,13 +121,15 @@ fn look_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8
         None => (behind, None),
     };
     let key = [before, element, behind].concat();
-    match field {
+    reader.meter().open(reader, reader.db_index(), &key)?;
+    // A key of another type counts as missing.
+    Ok(match field {
         Some(field) => {
-            let hash = reader.collection::<Hash>(&key).ok()??;
-            hash.get(field, reader.now_ms()).map(|field| field.value.to_vec())
+            let hash = reader.collection::<Hash>(&key).ok().flatten();
+            hash.and_then(|hash| Some(hash.get(field, reader.now_ms())?.value.to_vec()))
         }
-        None => reader.string(&key).ok()?.map(<[u8]>::to_vec),
-    }
+        None => reader.string(&key).ok().flatten().map(<[u8]>::to_vec),
+    })
 }
 
 /// The sort key of an element.

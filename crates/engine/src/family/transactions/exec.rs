@@ -172,7 +172,7 @@ pub(super) fn conditions_hold(writer: &mut Writer<'_>, conditions: &[WatchCondit
     for condition in conditions {
         writer.select(condition.db_index);
         // Reclaim the key first if it has expired, so that the expiry counts as a change.
-        writer.exists(writer.key(condition.key));
+        writer.probe(writer.key(condition.key));
         let database = writer.database();
         let identity = writer.reader().identity_of(condition.key);
         let watched = &writer.key_watch().watched;

@@ -234,7 +234,7 @@ fn try_records(
     touches(prepare, false, &mut |touch| {
         if let Touch::Key { db_index, key, .. } = touch {
             writer.select(db_index);
-            writer.exists(writer.key(key));
+            writer.probe(writer.key(key));
         }
     });
     if !conditions_hold(writer, &conditions(&args[0])?) {
@@ -439,8 +439,7 @@ pub(crate) fn version(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut
         inner.select(record.head.db_index);
         for key in record.keys() {
             // Data that has expired is hidden before it is reclaimed.
-            let found =
-                inner.peek(key).map(|found| found.part_due_after(inner.entry_ms()).unwrap_or(u64::MAX));
+            let found = inner.glance(key, |found| found.part_due_after(inner.entry_ms()).unwrap_or(u64::MAX));
             inner.version_of(key).into_iter().chain(found).for_each(|number| hasher.write_u64(number));
         }
     }

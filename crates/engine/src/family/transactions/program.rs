@@ -21,7 +21,7 @@ use super::{
     scans::{self, ScannedKeys},
 };
 use crate::{
-    budget::{CommandLimits, Meter, cost, tally},
+    budget::{Meter, cost, tally},
     engine::call::{nested, refuses},
     family::Outcome,
     fence,
@@ -216,14 +216,17 @@ fn selected<'a>(
             continue;
         }
         meter.spend(selection.keys.len() * cost::ELEMENT)?;
-        let named = selection.keys.iter().filter(|key| is_here(key));
-        found.extend(named.filter_map(|key| Some((db_index, reader.stored(db_index, key)?))));
+        for key in selection.keys.iter().filter(|key| is_here(key)) {
+            meter.open(reader, db_index, key)?;
+            found.extend(reader.stored(db_index, key).map(|record| (db_index, record)));
+        }
         if selection.patterns.is_empty() {
             continue;
         }
         for record in inner.all_keys() {
             if !selection.keys.contains(record.key()) && has_match(meter, selection, record.key())? {
                 meter.reserve(cost::ELEMENT_BYTES + record.key().len())?;
+                meter.open(reader, db_index, record.key())?;
                 found.extend(reader.stored(db_index, record.key()).map(|record| (db_index, record)));
             }
         }
@@ -376,7 +379,7 @@ fn execute(
     let is_open = writer.fence().is_open();
     let is_new_script =
         |text: &[u8]| is_open && reader.scripts().is_none_or(|known| known.by_text(text).is_none());
-    let limits = CommandLimits { work: REDO_WORK, growth: usize::MAX, ..reader.meter().limits() };
+    let limits = reader.meter().limits().for_redo(REDO_WORK);
     let meter = Meter::new(reader.format(), limits, None);
     let mut splitter = WriteSplitter::new(head, reader.meter(), call, scratch.lag_ms);
     let mut writer = scratch.writer(&random, &meter, head.time_ms);

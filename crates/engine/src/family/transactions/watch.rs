@@ -17,7 +17,7 @@ pub(crate) fn watch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     let mut moment = 0;
     for key in args.iter() {
         // Reclaim the key first if it has already expired, so that its removal does not count as a change.
-        writer.exists(writer.key(key));
+        writer.probe(writer.key(key));
         let identity = writer.format().has(Feature::RecentChanges).then(|| writer.reader().identity_of(key));
         moment = writer.key_watch().watched.watch((database, db_index, key), identity, now_ms);
     }

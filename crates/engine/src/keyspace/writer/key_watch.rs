@@ -162,7 +162,7 @@ impl KeySet for Contents<'_> {
     fn contains(&self, key: &[u8]) -> bool {
         tally::charge(Placing::price(key));
         let place = self.placing.of(key);
-        self.keyspaces.iter().any(|keyspace| keyspace.get(place, key).is_some())
+        self.keyspaces.iter().any(|keyspace| keyspace.dues_of(place, key).is_some())
     }
 
     fn keys(&self) -> impl Iterator<Item = KeyName<'_>> {

@@ -8,7 +8,7 @@ use meridian_command::{
 };
 use meridian_topology::{DatabaseId, Feature};
 
-use super::{Fill, Key, Writer, dues};
+use super::{Fill, Key, Writer};
 use crate::{
     budget::CommandLimits,
     effect::{Effect, KeyAt},
@@ -193,8 +193,8 @@ impl Writer<'_> {
     fn add_lock(&self, wanted: &mut LockSet, mut touch: Touch<'_>, is_exclusive: bool) {
         let placing = &self.shared.placing;
         if let Touch::Key { db_index, key, writes } = &mut touch {
-            let stored = self.database.stored(*db_index, placing.of(key), key);
-            *writes |= is_exclusive || stored.is_some_and(|record| dues(record) != [None; 2]);
+            let dues = self.database.keyspace(*db_index).and_then(|keys| keys.dues_of(placing.of(key), key));
+            *writes |= is_exclusive || dues.is_some_and(|dues| dues != [None; 2]);
         }
         wanted.add(touch, placing);
     }

@@ -321,7 +321,10 @@ impl Writer<'_> {
             let Some(record) = taken else { break };
             self.reindex(place, dues(&record), [None; 2]);
             self.shared.catalogs.mark(id, db_index, record.key());
-            self.shared.lazy_free.add(record);
+            // The cold keys of a step may exceed the memory, so they must not wait for the end of the entry.
+            if self.shared.spill.is_none() {
+                self.shared.lazy_free.add(record);
+            }
         }
         for record in records {
             let dues = dues(&record);

@@ -3,6 +3,7 @@
 //! Only the changed part is measured, never the whole document, so the cost of a change is proportional to the data
 //! that it touches.
 
+use super::size::HeapSize;
 use std::sync::Arc;
 
 use super::{
@@ -22,7 +23,7 @@ use crate::{
 pub(crate) struct Document {
     root: Arc<Json>,
     /// The heap bytes of the root value, including all nested values.
-    heap_size: usize,
+    heap_size: HeapSize,
 }
 
 impl Document {
@@ -76,7 +77,7 @@ impl Document {
         let Some(Json::Object(object)) = self.at_mut(location) else {
             return false;
         };
-        let removed = object.own_size() + object.get(name).map_or(0, Json::heap_size);
+        let removed = object.own_size() + object.get(name).map(Json::heap_size).unwrap_or_default();
         let added = value.heap_size();
         object.set(name, value);
         let added = added + object.own_size();
@@ -97,7 +98,7 @@ impl Document {
             _ => return 0,
         };
         let after = parent.own_size();
-        let freed: usize = removed.iter().map(Json::heap_size).sum();
+        let freed: HeapSize = removed.iter().map(Json::heap_size).sum();
         self.resized(before + freed, after);
         removed.len()
     }
@@ -135,7 +136,7 @@ impl Document {
         let before = text.len();
         let after = longer.len();
         *text = longer.into_boxed_str();
-        self.resized(before, after);
+        self.resized(HeapSize::exact(before), HeapSize::exact(after));
         Some(after)
     }
 
@@ -147,7 +148,7 @@ impl Document {
         let position = position.min(elements.len());
         elements.unpack().splice(position..position, values.iter().cloned());
         let length = elements.len();
-        let added: usize = values.iter().map(Json::heap_size).sum();
+        let added: HeapSize = values.iter().map(Json::heap_size).sum();
         let after = array.own_size();
         self.resized(before, after + added);
         Some(length)
@@ -185,7 +186,7 @@ impl Document {
         Some(outcome)
     }
 
-    fn resized(&mut self, before: usize, after: usize) {
+    fn resized(&mut self, before: HeapSize, after: HeapSize) {
         self.heap_size = self.heap_size + after - before;
     }
 }
@@ -209,7 +210,11 @@ impl Collection for Document {
     }
 
     fn heap_size(&self) -> Footprint {
-        Footprint::of(size_of::<Json>() + self.heap_size)
+        Footprint::of(size_of::<Json>() + self.heap_size.allocated)
+    }
+
+    fn content_bytes(&self) -> usize {
+        self.heap_size.content
     }
 
     fn encoding_name(&self, _: &EngineSettings) -> &'static str {
@@ -217,6 +222,7 @@ impl Collection for Document {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
+        debug_assert_eq!(self.heap_size.content, tally::aside(|| self.root.heap_size()).0.content);
         encode(&self.root, out);
     }
 

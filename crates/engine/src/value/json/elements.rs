@@ -2,6 +2,7 @@
 //!
 //! Replicas may hold the same array in different forms, so only memory figures may depend on the form.
 
+use super::size::{ELEMENT_BYTES, HeapSize};
 use std::borrow::Cow;
 
 use super::Json;
@@ -60,11 +61,12 @@ impl JsonElements {
     }
 
     /// Bytes on the heap, excluding the heap allocations of the elements.
-    pub(super) fn own_size(&self) -> usize {
-        match self {
+    pub(super) fn own_size(&self) -> HeapSize {
+        let allocated = match self {
             JsonElements::Values(values) => values.capacity() * size_of::<Json>(),
             JsonElements::Packed(floats) => size_of_val(&**floats),
-        }
+        };
+        HeapSize { allocated, content: self.len() * ELEMENT_BYTES }
     }
 
     /// Unpacks the elements for a change, free of charge. The caller must account for the growth in size.
@@ -145,7 +147,7 @@ mod tests {
     fn only_floats_are_packed_into_eight_bytes() {
         for (last, bytes) in [("1.0", 8), ("1", 24)] {
             let array = parse(format!("[{}{last}]", "0.5,".repeat(383)).as_bytes()).expect("a JSON text");
-            assert_eq!(array.heap_size(), 384 * bytes);
+            assert_eq!(array.heap_size().allocated, 384 * bytes);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! by name. Nothing is hashed, so clients cannot cause collisions, and nothing depends on a seed.
 
 use super::Json;
+use super::size::{HeapSize, MEMBER_BYTES};
 use crate::budget::tally;
 
 /// Objects of more members than this have an index.
@@ -136,10 +137,12 @@ impl Object {
         *self = Object::default();
     }
 
-    /// Heap bytes of the names, member list and index, excluding the heap allocations of the values.
-    pub(crate) fn own_size(&self) -> usize {
+    /// Heap bytes of the object with its names, member list and index, excluding the heap allocations of the values.
+    pub(super) fn own_size(&self) -> HeapSize {
         let members = self.members.capacity() * size_of::<ObjectMember>();
-        members + self.index.capacity() * size_of::<u32>() + self.name_bytes
+        let allocated = size_of::<Object>() + members + self.index.capacity() * size_of::<u32>();
+        HeapSize { allocated, content: (1 + self.members.len()) * MEMBER_BYTES }
+            + HeapSize::exact(self.name_bytes)
     }
 
     fn rank(&self, name: &str) -> Result<usize, usize> {

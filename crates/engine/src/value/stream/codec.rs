@@ -68,6 +68,7 @@ impl Stream {
             }
             stream.length += node.live;
             stream.node_bytes += node.heap_size();
+            stream.entry_bytes += node.end();
             stream.nodes.push_back(node.into());
         }
         stream.find_first();

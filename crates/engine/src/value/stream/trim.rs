@@ -223,6 +223,7 @@ impl Stream {
         tally::charge(10 + index.min(self.nodes.len() - index) / 32);
         if let Some(node) = self.nodes.remove(index) {
             self.node_bytes -= node.heap_size();
+            self.entry_bytes -= node.end();
         }
     }
 

@@ -1874,6 +1874,19 @@ export interface components {
             /** @description A read-only credential may query indexes, which show it their documents. */
             search?: boolean;
         };
+        /** @description The data of a node's replicas, in memory and on disk. */
+        NodeData: {
+            /** @description All of it. */
+            bytes: number;
+            /** @description The most that may be in memory. */
+            cache_bytes: number;
+            /** @description The keys that commands have read from disk since the node started. */
+            disk_reads: number;
+            /** @description The most that the node may hold: `maxdata`, or else `maxmemory`, or else what its machine has room for. */
+            limit_bytes: number;
+            /** @description The part that is in memory. */
+            resident_bytes: number;
+        };
         /** @description The load of a node. */
         NodeLoad: {
             /**
@@ -1893,7 +1906,7 @@ export interface components {
             data_bytes?: number | null;
             /**
              * Format: uint64
-             * @description `maxmemory`, or else the machine's memory.
+             * @description The most data that it may hold: `maxdata`, or else `maxmemory`, or else what its machine has room for.
              */
             memory_limit_bytes?: number | null;
             /** @description The id of the node. */
@@ -1924,6 +1937,8 @@ export interface components {
              * @description How far its wall clock is ahead of those of most nodes, if that is known.
              */
             clock_offset_ms?: number | null;
+            /** @description Its data; `None` if that is unknown. */
+            data?: components["schemas"]["NodeData"] | null;
             /**
              * Format: uint64
              * @description The free space on the volume of its data directory; `None` if that is unknown.

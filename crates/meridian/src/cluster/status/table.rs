@@ -45,6 +45,7 @@ pub(super) fn render(view: &ClusterStatus, findings: &[Finding]) -> String {
     let shards = view.shards.iter().map(shard);
     text +=
         &table(["SHARD", "SLOTS", "LEADER", "TERM", "COMMITTED", "KEYS", "REPLICAS (LAG)", "STATE"], shards);
+    text += &data_on_disk(view);
     text += &problems(findings);
     text += &databases(view);
     text += &db::mode_notes(&view.loading, &view.read_only, &view.migrations);
@@ -92,6 +93,19 @@ fn problems(findings: &[Finding]) -> String {
 }
 
 /// Lists the databases on each shard. Empty if the cluster has only one database.
+fn data_on_disk(view: &ClusterStatus) -> String {
+    let known = || view.nodes.iter().filter_map(|node| Some((node.id, node.data?)));
+    if known().all(|(_, data)| data.resident_bytes == data.bytes) {
+        return String::new();
+    }
+    let rows = known().map(|(node, data)| {
+        let [bytes, limit, resident, cache] =
+            [data.bytes, data.limit_bytes, data.resident_bytes, data.cache_bytes].map(output::size);
+        [node.to_string(), bytes, limit, resident, cache, data.disk_reads.to_string()]
+    });
+    format!("\n{}", table(["NODE", "DATA", "LIMIT", "IN MEMORY", "CACHE", "READS FROM DISK"], rows))
+}
+
 fn databases(view: &ClusterStatus) -> String {
     let all: BTreeSet<&String> = view.shards.iter().flat_map(|shard| &shard.databases).collect();
     if all.len() < 2 {

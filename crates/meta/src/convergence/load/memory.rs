@@ -8,7 +8,7 @@ use super::*;
 impl LoadModel {
     /// Nodes in one region with a `maxmemory` of 50 GB, on machines of 100 GB.
     fn limited(nodes: usize, databases: u32, spread: u32) -> LoadModel {
-        let maxmemory = Some(Maxmemory { bytes: 50 * GB, evicts_any_key: false });
+        let maxmemory = Some(Maxmemory { bytes: 50 * GB, ..Maxmemory::default() });
         LoadModel { maxmemory, ..LoadModel::new(&vec![0; nodes], databases, spread) }
     }
 
@@ -38,7 +38,7 @@ fn percent(share: u64) -> Weight {
 fn a_full_shard_does_not_move_to_a_node_that_would_be_as_full() {
     for (evicts_any_key, missing) in [(true, vec![]), (false, vec![0])] {
         let mut model = LoadModel::limited(4, 1, 0);
-        model.maxmemory = Some(Maxmemory { bytes: 50 * GB, evicts_any_key });
+        model.maxmemory = Some(Maxmemory { bytes: 50 * GB, evicts_any_key, ..Maxmemory::default() });
         model.run(120, |_, _| percent(99));
         assert_eq!((model.copied_bytes, model.missing_nodes()), (0, missing));
     }
@@ -147,5 +147,21 @@ proptest! {
         let epoch = model.cluster.map().epoch;
         model.run(100, curve);
         prop_assert_eq!(model.cluster.map().epoch, epoch, "{:#?}", model.decisions().last());
+    }
+}
+
+#[test]
+fn with_maxdata_a_replica_needs_room_on_disk_and_only_its_pinned_data_room_in_memory() {
+    for (is_spillable, share, fits) in
+        [(true, 150, true), (true, 300, false), (false, 30, false), (false, 15, true)]
+    {
+        let maxmemory = Some(Maxmemory { bytes: 50 * GB, maxdata: 500 * GB, ..Maxmemory::default() });
+        let mut model = LoadModel { maxmemory, is_spillable, ..LoadModel::limited(4, 4, 1) };
+        model.run(1, |_, _| percent(share));
+        model.drain(4);
+        model.run(5, |_, _| percent(share));
+        let problems = model.problems();
+        let lacks_room = matches!(problems[..], [Problem::NoRoom(_), ..]);
+        assert_eq!((problems.is_empty(), lacks_room), (fits, !fits), "{share} %: {problems:?}");
     }
 }

@@ -58,7 +58,7 @@ impl LogCompactor {
         }
         let left = member.log.left_bytes();
         let gains = member.raft.groups().into_iter().filter_map(|group| {
-            let data = member.shards.get(group.shard()).map_or(0, |shard| shard.data_bytes() as u64);
+            let data = member.shards.get(group.shard()).map_or(0, |shard| shard.next_snapshot_bytes() as u64);
             gain(&group, data, left).map(|gain| (gain, group))
         });
         self.in_flight = gains.max_by_key(|(gain, _)| *gain).map(|(_, group)| {

@@ -139,7 +139,7 @@ impl Retirement {
             Arc::default(),
             Arc::clone(replicas.shards.clock()),
         );
-        state.spill_into(&replicas.snapshots, replicas.key_cache.twin());
+        state.spill_into(&replicas.snapshots, replicas.shards.key_cache.twin());
         let saved = self.export(&state).await;
         blocking::offload(move || drop(state)).await;
         saved

@@ -354,6 +354,7 @@ mod tests {
             let replica = ReplicaReading {
                 shard: ShardId(1),
                 memory_bytes: 0,
+                spillable_bytes: 0,
                 maxmemory: None,
                 leads: true,
                 is_filling: false,

@@ -11,6 +11,7 @@ use meridian_raft::SnapshotSource;
 use meridian_rt::{blocking, machine};
 
 use super::{ReplicatedState, ShardState, checkpoints::first_space, spilling::ReplicaSpill};
+use crate::shard::{key_cache::Share, load::limits_of};
 
 /// How many bytes of a snapshot are produced per acquisition of the lock.
 pub(super) const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
@@ -97,8 +98,8 @@ impl ShardState {
                 _ => {}
             }
             restorer.feed(&chunk).map_err(corrupt)?;
-            if let Some(spill) =
-                spill.filter(|spill| tree != RestoredTree::OfCheckpoint && spill.cache.allows_spilling())
+            if let Some(spill) = spill
+                && tree != RestoredTree::OfCheckpoint
             {
                 self.spill_restored(spill, &mut restorer, &mut tree)?;
             }
@@ -122,8 +123,15 @@ impl ShardState {
         restorer: &mut Restorer,
         tree: &mut RestoredTree,
     ) -> io::Result<()> {
+        if let Some(limits) = limits_of(restorer.memory_limit()) {
+            spill.cache.follow(Some(limits));
+        }
         let resident = restorer.new_bytes();
-        let is_full = spill.cache.update(self.shard, CacheUse { resident, ..CacheUse::default() }).is_full;
+        let share =
+            Share { used: CacheUse { resident, ..CacheUse::default() }, spillable: resident, disk_reads: 0 };
+        let advice = spill.cache.update(self.shard, share);
+        // A limit may have been lowered below the data, which a new replica must hold all the same.
+        let is_full = advice.is_full && spill.cache.allows_spilling() || advice.is_overdrawn;
         // A commit for every chunk would leave the tree nothing but small runs.
         let is_worth_a_commit = resident > spill.cache.dirty_bytes_max().min(RESTORED_BYTES_MAX);
         if !is_worth_a_commit || !is_full && *tree == RestoredTree::None {

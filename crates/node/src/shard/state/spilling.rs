@@ -1,4 +1,4 @@
-//! Keeps a replica within its share of the node's [`KeyCache`]: it spills, fetches cold keys, drops clean ones and asks for
+//! Keeps a replica within its share of the node's [`KeyCache`]: it spills, drops clean ones and asks for
 //! checkpoints. It also stops the replica when its tree fails.
 
 use std::{
@@ -11,18 +11,23 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use meridian_engine::{CacheUse, Engine, Fetch, LazyFree};
+use meridian_engine::{CacheUse, Engine, LazyFree};
 use meridian_raft::Group;
 use meridian_rt::{Backoff, blocking, clock::Instant};
 use meridian_storage::{Snapshots, Spill, Upkeep};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::ShardState;
-use crate::shard::key_cache::{Advice, KeyCache};
+use super::{ShardState, fetching::Fetches};
+use crate::shard::{
+    disk_waits::Waits,
+    key_cache::{Advice, KeyCache, Share},
+    load::limits_of,
+};
 
-/// How often a replica with a limit or a tree looks at its cache.
+/// How often a replica looks at its cache: if that may soon be full or it has a tree, and otherwise.
 const TICK: Duration = Duration::from_millis(50);
+const IDLE_TICK: Duration = Duration::from_secs(1);
 /// How many keys the clock hand passes under one lock at most.
 const LOOKS_MAX: usize = 8192;
 /// Backoff after a failure to spill, to checkpoint or to merge.
@@ -35,6 +40,7 @@ const BACKPRESSURE_BYTES_MIN: usize = 1 << 20;
 pub(super) struct ReplicaSpill {
     pub(super) cache: Arc<KeyCache>,
     pub(super) files: Spill,
+    pub(super) fetches: Fetches,
     /// Held while the engine is replaced, or gets a tree.
     pub(super) turn: Mutex<()>,
     /// Whether the engine's rows are in `files`. Changes under the engine's lock.
@@ -80,9 +86,12 @@ impl ReplicaSpill {
         let bytes_max = (*self.checkpoint.borrow())?;
         let mut checkpoint =
             (self.dirty_bytes.load(Ordering::Relaxed) > bytes_max).then(|| self.checkpoint.subscribe())?;
-        // Any change is its end, and so is the end of the sender.
+        let cache = Arc::clone(&self.cache);
         Some(Box::pin(async move {
+            let begun = Instant::now();
+            // Any change is its end, and so is the end of the sender.
             let _ = checkpoint.wait_for(|now| *now != Some(bytes_max)).await;
+            cache.waits.add(Waits { stalled: begun.elapsed(), ..Waits::default() }, Instant::now());
         }))
     }
 }
@@ -93,6 +102,7 @@ impl ShardState {
         self.spill.get_or_init(|| ReplicaSpill {
             cache,
             files: snapshots.spill(self.shard.0),
+            fetches: Fetches::default(),
             turn: Mutex::default(),
             has_tree: AtomicBool::new(false),
             checkpoint: watch::Sender::new(None),
@@ -102,28 +112,36 @@ impl ShardState {
         });
     }
 
+    /// The bytes of keys that the next snapshot writes, if the replica has a tree.
+    pub(in crate::shard) fn dirty_bytes(&self) -> Option<usize> {
+        self.spilled().map(|spill| spill.dirty_bytes.load(Ordering::Relaxed))
+    }
+
+    /// See [`KeyCache::dirty_bytes_max`].
+    pub(in crate::shard) fn checkpoint_bytes_max(&self) -> usize {
+        self.spill.get().map_or(usize::MAX, |spill| spill.cache.dirty_bytes_max())
+    }
+
+    /// See [`KeyCache::is_exhausted`].
+    pub(super) fn is_cache_exhausted(&self) -> bool {
+        self.spill.get().is_some_and(|spill| spill.cache.is_exhausted())
+    }
+
     /// `None` unless the replica has a tree.
     #[inline]
     pub(super) fn spilled(&self) -> Option<&ReplicaSpill> {
         self.spill.get().filter(|spill| spill.has_tree())
     }
 
-    /// Reads the rows that `plan` names without the engine's lock, and lends them to the engine.
-    #[inline]
-    pub(super) fn fetch(&self, plan: impl FnOnce(&Engine) -> Option<Fetch>) {
-        if self.spilled().is_some()
-            && let Some(fetch) = self.try_with_engine(plan).flatten()
-        {
-            let rows = blocking::in_place(|| fetch.run());
-            // If the engine is busy, the rows are read again when they are needed.
-            self.try_with_engine(|engine| engine.lend(rows));
-        }
-    }
-
     pub(super) fn advice(&self, spill: &ReplicaSpill, engine: &Engine) -> Advice {
         let used = engine.cache_use();
         spill.dirty_bytes.store(used.dirty, Ordering::Relaxed);
-        let mut advice = spill.cache.update(self.shard, used);
+        // A replica knows of a change of the limits before the meta leader tells its node.
+        if let Some(limits) = limits_of(engine.memory_limit()) {
+            spill.cache.follow(Some(limits));
+        }
+        let share = Share { used, spillable: engine.spillable_bytes(), disk_reads: engine.disk_reads() };
+        let mut advice = spill.cache.update(self.shard, share);
         // A flush leaves no dirty key, and only a checkpoint gives its disk back.
         let bytes = used.resident + used.cold;
         advice.needs_checkpoint |=
@@ -133,7 +151,8 @@ impl ShardState {
 
     /// Admits the engine's loans, and drops the keys that exceed its share. The result is slow to drop.
     pub(super) fn trim(&self, spill: &ReplicaSpill, engine: &mut Engine) -> LazyFree {
-        let Advice { bytes_max, .. } = self.advice(spill, engine);
+        let Advice { bytes_max, terms, .. } = self.advice(spill, engine);
+        engine.set_cache_terms(terms);
         engine.trim_cache(bytes_max, LOOKS_MAX, self.now_ms())
     }
 
@@ -147,19 +166,22 @@ impl ShardState {
         let engine = &mut self.engine.write().engine;
         engine.spill_to(rows);
         spill.has_tree.store(true, Ordering::Release);
+        self.note_memory(engine);
         tracing::info!(shard = %self.shard, bytes = engine.data_bytes(), "memory is short: the replica keeps its keys on disk");
         Ok(())
     }
 
-    /// Does what the cache needs now. Returns whether more is to be done at once.
-    async fn tend_cache(self: &Arc<Self>, spill: &ReplicaSpill, group: &Group) -> io::Result<bool> {
+    /// Does what the cache needs now. Returns the time until it should look again.
+    async fn tend_cache(self: &Arc<Self>, spill: &ReplicaSpill, group: &Group) -> io::Result<Duration> {
         let looked = self.try_with_engine(|engine| {
             let advice = self.advice(spill, engine);
-            let spills = advice.is_full && spill.cache.is_largest(self.shard, engine.spillable_bytes());
-            (advice, spills, engine.needs_trim(advice.bytes_max))
+            (advice, engine.needs_trim(advice.bytes_max))
         });
-        let Some((advice, spills, needs_trim)) = looked else { return Ok(false) };
-        if spills && !spill.has_tree() && spill.cache.allows_spilling() {
+        let Some((advice, needs_trim)) = looked else { return Ok(TICK) };
+        if !spill.has_tree() && (advice.has_ample_room || !spill.cache.allows_spilling()) {
+            return Ok(IDLE_TICK);
+        }
+        if advice.is_full && advice.is_largest && !spill.has_tree() {
             let state = Arc::clone(self);
             blocking::offload(move || state.spill.get().map_or(Ok(()), |spill| state.begin_spilling(spill)))
                 .await?;
@@ -168,10 +190,10 @@ impl ShardState {
             spill.request_checkpoint(group);
         }
         if !needs_trim {
-            return Ok(false);
+            return Ok(TICK);
         }
         let state = Arc::clone(self);
-        Ok(blocking::offload(move || {
+        let trimming = blocking::offload(move || {
             let Some(spill) = state.spilled() else { return false };
             let mut guard = state.engine.write();
             let _whole = state.engine.keep_whole();
@@ -181,8 +203,8 @@ impl ShardState {
             drop(guard);
             drop(freed);
             has_changed
-        })
-        .await)
+        });
+        Ok(if trimming.await { Duration::from_millis(1) } else { TICK })
     }
 }
 
@@ -196,7 +218,7 @@ pub(in crate::shard) async fn supervise(state: Weak<ShardState>, group: Group) {
         tokio::select! {
             biased;
             () = keep_cache(&state, &group) => {}
-            () = keep_tree(&state, &group, &files), if state.upgrade().is_some_and(|state| is_active(&state)) => {}
+            () = keep_tree(&state, &group, &files) => {}
         }
     };
     tokio::select! {
@@ -204,11 +226,6 @@ pub(in crate::shard) async fn supervise(state: Weak<ShardState>, group: Group) {
         _ = stopped => {}
         () = work => {}
     }
-}
-
-/// Without a limit and a tree, nothing ever needs to be done: only a limit makes a tree, and a received snapshot has none.
-fn is_active(state: &ShardState) -> bool {
-    state.spill.get().is_some_and(|spill| spill.cache.has_limit() || spill.has_tree())
 }
 
 async fn keep_cache(state: &Weak<ShardState>, group: &Group) {
@@ -225,7 +242,7 @@ async fn keep_cache(state: &Weak<ShardState>, group: &Group) {
             tracing::warn!(%shard, %error, "a tree that is not needed cannot be deleted");
         }
     }
-    while let Some(state) = state.upgrade().filter(|state| is_active(state))
+    while let Some(state) = state.upgrade()
         && let Some(spill) = state.spill.get()
         && !spill.files.has_ended()
     {
@@ -233,8 +250,7 @@ async fn keep_cache(state: &Weak<ShardState>, group: &Group) {
             return group.fail(failure.to_string()).await;
         }
         let pause = match state.tend_cache(spill, group).await {
-            Ok(true) => Duration::from_millis(1),
-            Ok(false) => TICK,
+            Ok(pause) => pause,
             Err(error) => {
                 tracing::warn!(shard = %state.shard, %error, "the replica cannot keep its keys on disk yet");
                 backoff.next_delay()
@@ -249,8 +265,9 @@ async fn keep_cache(state: &Weak<ShardState>, group: &Group) {
 async fn keep_tree(state: &Weak<ShardState>, group: &Group, files: &Spill) {
     let mut backoff = DISK_BACKOFF;
     loop {
-        let mut pause = 4 * TICK;
+        let mut pause = IDLE_TICK;
         if let Some(cache) = state.upgrade().and_then(|state| Some(Arc::clone(&state.spilled()?.cache))) {
+            pause = 4 * TICK;
             let _permit = cache.merges.acquire().await;
             let files = files.clone();
             match blocking::offload(move || files.upkeep()).await {

@@ -115,7 +115,11 @@ fn memory(report: &InfoReport, out: &mut String) {
     let scripts = &report.contents.scripts;
     let clients = report.db.clients.buffered();
     let script_bytes = scripts.script_bytes + scripts.library_bytes;
-    let data_bytes = if report.db.is_first() { report.db.process.router.data_bytes() } else { data.used };
+    let data_bytes = if report.db.is_first() {
+        report.db.process.router.data_bytes()
+    } else {
+        data.used.saturating_sub(data.cold)
+    };
     let allocated = in_use(process.resident, data_bytes);
     let fragmented = Excess::new(process.resident, allocated);
     let nothing = Excess::new(process.resident, process.resident);
@@ -176,11 +180,19 @@ fn memory(report: &InfoReport, out: &mut String) {
         "lazyfree_pending_objects" => data.values_to_free,
         "lazyfreed_objects" => report.contents.counted.freed_values,
     );
-    pools(report, out);
+    data_and_pools(report, out);
 }
 
-/// The memory that this process keeps for the database's clients. As for `maxmemory`, a limit of 0 means none.
-fn pools(report: &InfoReport, out: &mut String) {
+/// The fields that Redis lacks: where the data lies on the leaders of the shards, and the memory for clients.
+fn data_and_pools(report: &InfoReport, out: &mut String) {
+    let data = &report.contents.memory;
+    fields!(out,
+        "meridian_data_bytes" => data.shards,
+        "meridian_resident_bytes" => data.shards.saturating_sub(data.cold),
+        "meridian_disk_reads" => data.disk_reads,
+        "meridian_maxdata" => data.data_limit,
+    );
+    // As for `maxmemory`, a limit of 0 means none.
     for PoolUsage { name, bytes, limit } in report.db.stats.pools.usage() {
         row!(out, "meridian_pool_{name}:used={bytes},limit={}", limit.unwrap_or(0));
     }

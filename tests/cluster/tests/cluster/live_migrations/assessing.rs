@@ -18,8 +18,12 @@ fn data_that_the_nodes_cannot_hold_is_a_problem() -> Result<()> {
         let said = migration.expect(&assess, 0, "3000 keys")?;
         ensure!(!said.contains("shards"), "{said}");
         cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "20mb"])?;
-        migration.expect(&assess, 1, "its memory or `maxmemory` is 20971520")?;
-        migration.expect(&format!("start {url} --db shop"), 2, "its memory or `maxmemory` is 20971520")?;
+        migration.expect(&assess, 1, "its memory, `maxdata` or `maxmemory` is 20971520")?;
+        migration.expect(
+            &format!("start {url} --db shop"),
+            2,
+            "its memory, `maxdata` or `maxmemory` is 20971520",
+        )?;
         let altered = cluster.command(&[
             "db",
             "alter",

@@ -397,7 +397,7 @@ impl Log {
                 wire::put_under_key(&mut record, 0, &key, self.random.random_range(1..500));
                 (EngineCommand::ExecuteOnce, record)
             }
-            0 => make(EngineCommand::Setting, &[name, setting]),
+            0 => make(EngineCommand::Setting, &self.limit().unwrap_or([name, setting])),
             1 => {
                 let events = if self.random.random_bool(0.3) { "ETA" } else { "KEAoc" };
                 make(EngineCommand::Setting, &[b"notify-keyspace-events", events.as_bytes()])
@@ -409,6 +409,13 @@ impl Log {
             6 => make(EngineCommand::Settings, &[]),
             _ => make(EngineCommand::EndWaiters, &[&[session, sequence].concat()]),
         }
+    }
+
+    /// Now and then a value of `maxmemory` or `maxdata`. With both, the values that commands open are limited.
+    fn limit(&mut self) -> Option<[&'static [u8]; 2]> {
+        let limits = [["maxmemory", "3kb"], ["maxmemory", "24kb"], ["maxdata", "1gb"], ["maxdata", "0"]];
+        let limit = limits.get(self.random.random_range(0..8))?;
+        self.format.has(Feature::Spilling).then(|| limit.map(str::as_bytes))
     }
 
     /// What a leader does for want of memory, at the beginning of an entry: keys go, or what needs memory is refused.

@@ -70,7 +70,7 @@ pub(super) fn execute(
 /// The scratch store of a program lacks its remote keys, which only a command reaches.
 fn exists(writer: &mut Writer<'_>, head: Head, key: &[u8]) -> bool {
     if !writer.has_remote_keys() {
-        return writer.exists(writer.key(key));
+        return writer.probe(writer.key(key));
     }
     let mut reply = Vec::new();
     nested(writer, &Record::of(Head { command: EngineCommand::Exists, ..head }, &[key]), &mut reply);

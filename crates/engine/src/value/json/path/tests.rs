@@ -201,7 +201,7 @@ proptest! {
             let values = path.values(&document, &meter);
             let mut copy = document.clone();
             for location in path.locations(&document, &Meter::unlimited()).unwrap_or_default() {
-                prop_assert!(copy.at_mut(&location, &mut 0).is_some());
+                prop_assert!(copy.at_mut(&location, &mut Default::default()).is_some());
             }
             prop_assert!(values.is_ok() || path.text().contains(".."));
         }
@@ -219,7 +219,7 @@ proptest! {
             .locations(&document, &Meter::unlimited())
             .expect("few")
             .iter()
-            .map(|location| copy.at_mut(location, &mut 0).expect("it was found").clone())
+            .map(|location| copy.at_mut(location, &mut Default::default()).expect("it was found").clone())
             .collect();
         prop_assert_eq!(values, located);
     }

@@ -81,7 +81,7 @@ function ChangeDialog(props: {
 }
 
 function Details({ node }: { node: ClusterNode }) {
-  const { disk_free_bytes: free, disk_total_bytes: total } = node;
+  const { disk_free_bytes: free, disk_total_bytes: total, data } = node;
   return (
     <Card title="Details">
       <Facts
@@ -92,6 +92,11 @@ function Details({ node }: { node: ClusterNode }) {
           "Address for clients": visible(node.client_address) || DASH,
           Version: visible(node.version) || DASH,
           "Free disk space": free == null ? DASH : `${bytes(free)} of ${bytes(total)}`,
+          ...(data && {
+            Data: `${bytes(data.bytes)} of ${bytes(data.limit_bytes)}`,
+            "In memory": `${bytes(data.resident_bytes)} of ${bytes(data.cache_bytes)}`,
+            "Keys read from disk": count(data.disk_reads),
+          }),
           "Clock offset": milliseconds(node.clock_offset_ms),
           ...(node.certificate_days != null && { "Days until a certificate expires": count(node.certificate_days) }),
         }}

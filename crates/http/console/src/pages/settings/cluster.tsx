@@ -10,7 +10,8 @@ import { Loaded } from "../../ui/states";
 import { Table } from "../../ui/table";
 
 const HINTS: Record<string, string> = {
-  maxmemory: "The data that each node may hold, such as 8GB. 0 means no limit",
+  maxmemory: "The data that each node may hold in memory, such as 8GB. 0 means no limit",
+  maxdata: "The data that each node may hold in memory and on disk, such as 200GB. With 0, all stays in memory",
   webhook: "The URL that gets findings. A node tests it first",
   replace_after: "The silence after which a node's replicas are replaced, such as 10m. 0 means never",
   rebalance_after: "The overload after which a database is moved, such as 10m. 0 means never",

@@ -11,7 +11,7 @@ use meridian_storage::{Snapshots, Upkeep};
 use meridian_topology::{Format, ShardId, WrittenFormat};
 
 use super::*;
-use crate::shard::KeyCache;
+use crate::shard::{CacheSize, KeyCache};
 
 const SHARD: ShardId = ShardId(1);
 const ENTRIES: u64 = 24;
@@ -56,7 +56,7 @@ impl Replica {
         let format = WrittenFormat::default();
         format.raise(Format::NEWEST);
         let state = empty_state();
-        state.spill_into(&snapshots, KeyCache::new(Some(0), format));
+        state.spill_into(&snapshots, KeyCache::new(CacheSize::Bytes(0), format));
         snapshots.recover(SHARD.0)?;
         if let Some(file) = snapshots.latest(SHARD.0) {
             state.restore(&mut file.reader())?;
