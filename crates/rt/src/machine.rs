@@ -1,10 +1,14 @@
 //! Reads the memory limit and the CPU usage of this process from the operating system.
 
-use std::{sync::OnceLock, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::OnceLock,
+    time::Duration,
+};
 
 use crate::simulation;
 
-/// The memory available to this process, in bytes: the machine's, or the container's limit if that is lower. Constant
+/// The memory available to this process, in bytes: the machine's, or the limit of its container or unit if that is lower. Constant
 /// in a simulation.
 pub fn memory_bytes() -> u64 {
     static BYTES: OnceLock<u64> = OnceLock::new();
@@ -59,8 +63,25 @@ pub fn stat_fields<const N: usize>(stat: &str, places: [usize; N]) -> [u64; N] {
 
 fn read() -> u64 {
     let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let container = std::fs::read_to_string("/sys/fs/cgroup/memory.max").unwrap_or_default();
-    total(&machine).unwrap_or(u64::MAX).min(container.trim().parse().unwrap_or(u64::MAX))
+    let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let limits =
+        limit_files(&cgroups).filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
+    limits.chain(total(&machine)).min().unwrap_or(u64::MAX)
+}
+
+/// The files that may hold a memory limit of the cgroups in `/proc/self/cgroup` or of their ancestors, in both versions.
+fn limit_files(cgroups: &str) -> impl Iterator<Item = PathBuf> {
+    let memory = cgroups.lines().filter_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+        match controllers {
+            "" => Some(("/sys/fs/cgroup", path, "memory.max")),
+            "memory" => Some(("/sys/fs/cgroup/memory", path, "memory.limit_in_bytes")),
+            _ => None,
+        }
+    });
+    memory.flat_map(|(root, path, file)| {
+        Path::new(path).ancestors().map(move |group| Path::new(root).join(group).join(file))
+    })
 }
 
 fn total(meminfo: &str) -> Option<u64> {
@@ -72,6 +93,18 @@ fn total(meminfo: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_limit_is_looked_for_in_the_cgroup_and_its_ancestors() {
+        let files: Vec<_> = limit_files("4:cpu:/a\n3:memory:/\n0::/system.slice/kv.service\n").collect();
+        let expected = [
+            "memory/memory.limit_in_bytes",
+            "system.slice/kv.service/memory.max",
+            "system.slice/memory.max",
+            "memory.max",
+        ];
+        assert_eq!(files, expected.map(|file| Path::new("/sys/fs/cgroup").join(file)));
+    }
 
     #[test]
     fn the_first_line_says_what_there_is() {
