@@ -307,7 +307,9 @@ impl Spill {
             state.dead_bytes = state.dead_bytes.saturating_sub(bytes.saturating_sub(tree.bytes()?));
             state.has_new_dead = false;
         }
-        if tree.merge().inspect_err(|_| state.give_up_rebuild())? {
+        // A merge copies dead rows too. On a full disk it would fail for good, while the rebuild needs room only for the others.
+        let is_mostly_dead = state.dead_bytes > tree.bytes()? / 2;
+        if !is_mostly_dead && tree.merge().inspect_err(|_| state.give_up_rebuild())? {
             return Ok(Upkeep::Busy);
         }
         self.rebuild(state).inspect_err(|_| state.give_up_rebuild())

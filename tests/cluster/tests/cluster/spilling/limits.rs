@@ -42,8 +42,9 @@ fn with_maxdata_nodes_hold_ten_times_maxmemory_and_a_new_node_gets_it_all() {
         expect(cluster, 0, &["config", "set", "maxdata", "0"], 1, "without it all data counts")?;
 
         let new = cluster.add_node("local")?;
+        until(WITHIN, "the new node", || cluster.status(new).is_ok_and(|status| status.nodes() == 4))?;
         let load = load(cluster);
-        expect(cluster, 0, &["node", "drain", "3"], 0, "")?;
+        expect(cluster, 0, &["node", "drain", "3", "--yes"], 0, "")?;
         wait_spilled(cluster, new)?;
         load.stop()?.verify(&mut client)?;
         wait_equal(cluster)?;
