@@ -20,7 +20,7 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
-/// The work that a redo may take. It is never reached, but unlike [`CommandLimits::NONE`] it keeps the prices on.
+/// The work that a redo may take. It is never reached, but unlike [no limit](crate::budget::CommandLimits::NONE) it keeps the prices on.
 pub(crate) const REDO_WORK: u64 = u64::MAX / 4;
 
 const INEXACT: ReplyError =

@@ -17,7 +17,7 @@ pub(crate) fn parse_rest(format: Format, header: Header, rest: &[u8]) -> Result<
     Ok(entry)
 }
 
-/// Converts an entry of format 7, as a [`Builder`] has it, to an older format. Only the tests of the replay write those.
+/// Converts an entry of format 7, as a [`Builder`](crate::entry::Builder) has it, to an older format. Only the tests of the replay write those.
 pub(crate) fn downgraded(bytes: &[u8], format: Format) -> Vec<u8> {
     let mut out = vec![format_byte(format)];
     if format.has(Feature::ClaimedWaiters) {

@@ -1,5 +1,5 @@
 //! The set type, with three encodings: integers only, small, and large. Settings define the size thresholds. From the
-//! first expiry of a member on, a set is a [`Hash`] with empty values. An expired member counts as absent, which is why
+//! first expiry of a member on, a set is a [`enum@Hash`] with empty values. An expired member counts as absent, which is why
 //! read methods take the current time. A write has reclaimed such members before it looks, so it passes 0.
 //!
 //! Clients can observe the encoding, and a set never converts back to a smaller one, so the encoding is replicated

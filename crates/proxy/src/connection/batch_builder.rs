@@ -128,7 +128,7 @@ struct OpenPart {
     by_sha: bool,
     /// The part contains read-only scripts or transactions.
     scripts: bool,
-    /// The reads are ordered by a position in the Raft log: see [`BatchPart::placed`].
+    /// The reads are ordered by a position in the Raft log: see [`meridian_router::BatchPart::placed`].
     placed: bool,
     /// The consistency that the reads require of a follower.
     demand: ReadRequirement,
