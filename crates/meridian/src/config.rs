@@ -440,7 +440,7 @@ settings! {
     replication_backlog: ByteSize = ByteSize(256 << 20);
 
     /// Memory for the data of this node, at least 1MB. Keys beyond it are kept on disk, as far as `maxdata` and `maxmemory`
-    /// allow more data. 0 is `maxmemory`, or else two thirds of the machine's memory [default: 0B]
+    /// allow more data. 0 is `maxmemory`, or else up to two thirds of the machine's memory [default: 0B]
     #[arg(value_name = "SIZE")]
     cache: ByteSize = ByteSize(0);
 

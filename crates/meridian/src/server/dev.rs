@@ -69,7 +69,7 @@ pub(crate) struct DevArguments {
     /// commands whose keys are on different shards are slower
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: u32,
-    /// Memory for the data, which the nodes divide. Keys beyond it are kept on disk [default: two thirds of the machine's
+    /// Memory for the data, which the nodes divide. Keys beyond it are kept on disk [default: up to two thirds of the machine's
     /// memory]
     #[arg(long, value_name = "SIZE", value_parser = cache_size)]
     cache: Option<u64>,

@@ -23,6 +23,10 @@ const MERGING_THREADS: usize = 2;
 const SMALL_DIRTY_BYTES_MAX: usize = 64 << 20;
 /// The data that cannot be dropped may exceed the cache by a quarter, and at least by this.
 const OVERDRAFT_BYTES_MIN: usize = 256 << 20;
+/// The memory that checkpoints, fetching threads and the allocator take beside the cache and a half of it.
+const SPILLING_BYTES: u64 = 1 << 30;
+/// Without limits, a node with less memory does not spill: that would take more memory than it frees.
+const MACHINE_BYTES_MIN: u64 = 4 * SPILLING_BYTES;
 /// A cache with this much room cannot fill up within a second.
 const AMPLE_BYTES: usize = 512 << 20;
 
@@ -31,7 +35,7 @@ const AMPLE_BYTES: usize = 512 << 20;
 pub enum CacheSize {
     /// This many bytes.
     Bytes(u64),
-    /// `maxmemory`, or else a share of two thirds of the machine's memory.
+    /// `maxmemory`, or else two thirds of what spilling leaves of the node's share of the machine's memory.
     Automatic {
         /// How many nodes divide that memory.
         nodes: u64,
@@ -121,14 +125,19 @@ impl KeyCache {
 
     /// Adopts the cluster's limits.
     pub(crate) fn follow(&self, limits: Option<Maxmemory>) {
+        let mut has_memory = true;
         let limit = match (self.size, limits) {
             (CacheSize::Bytes(bytes), _) | (CacheSize::Automatic { .. }, Some(Maxmemory { bytes, .. })) => {
                 bytes
             }
-            (CacheSize::Automatic { nodes }, None) => machine::memory_bytes() / 3 * 2 / nodes.max(1),
+            (CacheSize::Automatic { nodes }, None) => {
+                let share = machine::memory_bytes() / nodes.max(1);
+                has_memory = share >= MACHINE_BYTES_MIN;
+                (share - SPILLING_BYTES.min(share / 4)) / 3 * 2
+            }
         };
         self.limit.store(usize::try_from(limit).unwrap_or(usize::MAX), Ordering::Relaxed);
-        let is_exceedable = limits.is_none_or(|limits| limits.data_bytes() > limit);
+        let is_exceedable = has_memory && limits.is_none_or(|limits| limits.data_bytes() > limit);
         self.is_exceedable.store(is_exceedable, Ordering::Relaxed);
     }
 
@@ -250,8 +259,11 @@ mod tests {
             cache.follow(limits.map(|(bytes, maxdata)| Maxmemory { bytes, maxdata, ..Maxmemory::default() }));
             (cache.limit() as u64, cache.allows_spilling())
         };
-        let automatic = CacheSize::Automatic { nodes: 2 };
-        assert_eq!(follow(automatic, None), (machine::memory_bytes() / 3, true));
+        let automatic = CacheSize::Automatic { nodes: 1 };
+        let memory = machine::memory_bytes();
+        let (limit, spills) = follow(automatic, None);
+        assert!((memory / 2 - 2..memory / 3 * 2).contains(&limit) && spills == (memory >= MACHINE_BYTES_MIN));
+        assert!(!follow(CacheSize::Automatic { nodes: memory / MACHINE_BYTES_MIN + 1 }, None).1);
         assert_eq!(follow(automatic, Some((100, 0))), (100, false));
         assert_eq!(follow(automatic, Some((100, 900))), (100, true));
         assert_eq!(follow(CacheSize::Bytes(50), Some((100, 0))), (50, true));

@@ -133,8 +133,7 @@ async fn set_webhook(
     output::print("webhook: it has accepted a test message\n")
 }
 
-/// Sets `maxmemory` to two thirds of the smallest machine, unless the data would not fit then, and `maxdata` to a third of the
-/// smallest volume, if that is more.
+/// Sets `maxmemory` to two thirds of the smallest machine, unless the data would not fit then.
 async fn limit_memory(connection: &ClusterConnection, map: &ClusterMap) -> Result<(), Failure> {
     let mut answers = Vec::new();
     let mut unanswered = None;
@@ -163,14 +162,7 @@ async fn limit_memory(connection: &ClusterConnection, map: &ClusterMap) -> Resul
     }
     let cluster = &connection.cluster;
     cluster.router.set_cluster_setting(&cluster.admin, "maxmemory", Some(&limit.to_string())).await?;
-    output::print(&format!("maxmemory: {}, two thirds of the smallest machine\n", output::size(limit)))?;
-    let disks = answers.iter().map(|answer| answer.cache.map_or(0, |cache| cache.disk_capacity_bytes));
-    let data_limit = disks.min().unwrap_or(0) >> 20 << 20;
-    if data_limit <= limit || !map.format.has(meridian_topology::Feature::Spilling) {
-        return Ok(());
-    }
-    cluster.router.set_cluster_setting(&cluster.admin, "maxdata", Some(&data_limit.to_string())).await?;
-    output::print(&format!("maxdata: {}, a third of the smallest data volume\n", output::size(data_limit)))
+    output::print(&format!("maxmemory: {}, two thirds of the smallest machine\n", output::size(limit)))
 }
 
 /// Gives its own name, or else the endpoint's, to each region that has no endpoints, or those of an earlier name.
