@@ -40,7 +40,7 @@ pub struct CacheUse {
     pub other: usize,
 }
 
-/// What the node allows the cache of a spilled replica.
+/// The node's terms for evicting keys from the key cache of a spilled replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheTerms {
     /// Another replica has more clean keys, so this one drops only stale keys.

@@ -42,7 +42,7 @@ pub enum CacheSize {
     },
 }
 
-/// What one replica holds.
+/// One replica's share of the key cache.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Share {
     pub(super) used: CacheUse,

@@ -96,7 +96,7 @@ impl NodeMemory {
     }
 }
 
-/// What one replica holds.
+/// The data bytes and key counts of one replica.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Held {
     pub(super) bytes: usize,

@@ -1,4 +1,4 @@
-//! What keeps a spilled replica within its memory: the limits of opened values, and the choice of the keys to drop.
+//! The memory limits of a spilled replica: the limit on opened values, and eviction from the key cache.
 
 use meridian_command::wire::deferred;
 use meridian_engine::{

@@ -1,4 +1,4 @@
-//! Keeps a replica within its share of the node's [`KeyCache`]: it spills, drops clean ones and asks for
+//! Keeps a replica within its share of the node's [`KeyCache`]: it spills, evicts clean keys and asks for
 //! checkpoints. It also stops the replica when its tree fails.
 
 use std::{
