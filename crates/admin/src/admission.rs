@@ -185,14 +185,20 @@ impl ClusterClient {
         Some((if is_tighter { pinned } else { all }, capacity))
     }
 
-    /// Checks that a database with `bytes` of data can get an eviction policy, with which it stays in memory.
+    /// Checks that a database with `bytes` of data can get an eviction policy, with which it stays in memory. If its size is unknown, all
+    /// data of its nodes must fit.
     ///
     /// # Errors
     /// [`AdminError::Invalid`] if the memory of a node that answers lacks the room.
-    pub(crate) async fn admit_eviction(&self, database: &Database, bytes: u64) -> Result<(), AdminError> {
+    pub(crate) async fn admit_eviction(
+        &self,
+        database: &Database,
+        bytes: Option<u64>,
+    ) -> Result<(), AdminError> {
         let map = self.map().await?;
+        let is_known = bytes.is_some();
         let mut held: BTreeMap<NodeId, u64> = BTreeMap::new();
-        for (shard, bytes) in Footprint::even(bytes).on(&database.slots) {
+        for (shard, bytes) in Footprint::even(bytes.unwrap_or(0)).on(&database.slots) {
             for node in map.shards.get(&shard).iter().flat_map(|info| info.replicas.keys()) {
                 *held.entry(*node).or_default() += bytes;
             }
@@ -200,7 +206,8 @@ impl ClusterClient {
         for (node, bytes) in held {
             let Ok(status) = self.node_client(Some(node))?.status(STATUS_TIMEOUT).await else { continue };
             let cache = status.cache.unwrap_or_default();
-            let needed = status.data_bytes.saturating_sub(cache.spillable_bytes.saturating_sub(bytes));
+            let may_leave = if is_known { cache.spillable_bytes.saturating_sub(bytes) } else { 0 };
+            let needed = status.data_bytes.saturating_sub(may_leave);
             if cache.spillable_bytes > 0 && needed > cache.memory_limit_bytes {
                 let [needed, limit] = [needed, cache.memory_limit_bytes].map(size);
                 return Err(AdminError::Invalid(format!(

@@ -10,7 +10,9 @@ use meridian_proto::{
     convert::bytes_of_u128,
 };
 use meridian_rt::{Retry, random};
-use meridian_topology::{Database, DatabaseChange, DatabasePage, ListedDatabase, ShardId, UserChange};
+use meridian_topology::{
+    Database, DatabaseChange, DatabasePage, Limits, ListedDatabase, ShardId, UserChange,
+};
 
 use crate::{
     AdminError, ClusterClient,
@@ -87,9 +89,8 @@ impl ClusterClient {
             let Some(change) = patch.alteration(listed.id, database)? else {
                 return Ok(AlterOutcome::Unchanged);
             };
-            let is_policy = |name: &String| !["", "noeviction"].contains(&name.as_str());
-            if !database.limits.evicts() && patch.limits.eviction.as_ref().is_some_and(is_policy) {
-                self.admit_eviction(database, listed.estimated_size().memory_bytes).await?;
+            if !database.limits.evicts() && patch.limits.eviction.as_deref().is_some_and(Limits::is_policy) {
+                self.admit_eviction(database, listed.size.value().map(|size| size.memory_bytes)).await?;
             }
             match self.change_database(change).await {
                 Err(AdminError::Conflict) => {}

@@ -51,8 +51,8 @@ pub use meridian_admin::time::{format_time, parse_time};
 pub use meridian_topology::ExistingKeys;
 pub use name::creation_name;
 pub use point::{
-    DatabaseEvent, EventId, EventKind, PointFinder, PointInTime, REPLAY_MEMORY_BYTES, RestorePoint, Wanted,
-    keys_at, list_events,
+    DatabaseEvent, EventId, EventKind, PointFinder, PointInTime, RestorePoint, Wanted, keys_at, list_events,
+    replay_memory_bytes,
 };
 pub use probe::probe;
 pub use progress::{BackupEvent, BackupReporter};

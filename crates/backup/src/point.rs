@@ -21,7 +21,8 @@ pub(crate) mod users;
 use std::sync::Arc;
 
 use meridian_engine::{RdbItem, Replay};
-use meridian_topology::{ClusterMap, DatabaseId, SlotRange, all_slots};
+use meridian_topology::{ClusterMap, DatabaseId, all_slots};
+use sha2::{Digest, Sha256};
 
 use crate::{
     BackupError, BackupStore, ByteThrottle, DescribedDatabase, ListedObject, SavedDatabase, StoredBackup,
@@ -31,11 +32,21 @@ use catalog::{Catalog, pruned_times};
 use chain::Chain;
 pub use events::{DatabaseEvent, EventId, EventKind, list_events};
 pub use finder::PointFinder;
-use replay::Passes;
+use replay::ReplayTerms;
 pub use settled::Wanted;
 
-/// The default limit for the keys of one pass.
-pub const REPLAY_MEMORY_BYTES: u64 = 1 << 30;
+/// About the memory that a byte of a backup's file takes.
+const MEMORY_PER_FILE_BYTE: u64 = 2;
+
+/// The default memory for the keys of a replay.
+pub fn replay_memory_bytes() -> u64 {
+    (1 << 30).min(meridian_rt::machine::memory_bytes() / 4)
+}
+
+/// The memory for the keys of a replay on a node, which needs most for its replicas.
+pub(crate) fn node_memory_bytes() -> u64 {
+    (256 << 20).min(meridian_rt::machine::memory_bytes() / 16)
+}
 
 /// The point to which a database is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +66,7 @@ pub struct RestorePoint {
     catalog: Arc<Catalog>,
     chain: Chain,
     memory_bytes_max: u64,
-    /// The result of an earlier replay that took only one pass.
+    /// The result of an earlier replay.
     whole: Option<Replay>,
 }
 
@@ -128,7 +139,15 @@ impl RestorePoint {
                 end.before_event.map_or(u64::MAX, |events| events as u64),
             ]
         });
-        ends.chain([time_ms]).flat_map(u64::to_le_bytes).collect()
+        // A restore that went by the names of the keys must not be continued in the order of their hashes.
+        ends.chain([time_ms]).flat_map(u64::to_le_bytes).chain(*b"by hash").collect()
+    }
+
+    /// The seed follows from the point, so a repeated restore has the same order, and no tenant can foresee it.
+    fn terms(&self, memory_bytes: u64) -> ReplayTerms {
+        let seed = Sha256::new().chain_update(&self.catalog.cluster).chain_update(self.identity()).finalize();
+        let (seed, _) = seed.split_first_chunk().expect("a SHA-256 has 32 bytes");
+        ReplayTerms { slots: all_slots(), memory_bytes, hash_seed: u128::from_le_bytes(*seed) }
     }
 
     /// Whether the database was dropped at the point.
@@ -136,15 +155,19 @@ impl RestorePoint {
         self.chain.dropped_ms.is_some()
     }
 
-    /// Replays the database and keeps its keys for the restore, if they take at most this many bytes. Otherwise, and after
-    /// any error, it returns false and the restore replays it.
+    /// Replays the database within this many bytes of memory and keeps its keys for the restore, if its base is likely to fit.
+    /// Otherwise, and after any error, it returns false and the restore replays it.
     #[meridian_rt::boxed(?Send)]
     pub async fn load_within(&mut self, store: &BackupStore, memory_bytes: u64) -> bool {
-        self.whole = self.chain.replay_within(store, memory_bytes).await;
+        self.whole = None;
+        if self.chain.base.saved().bytes.saturating_mul(MEMORY_PER_FILE_BYTE) <= memory_bytes {
+            self.whole =
+                self.chain.replay(store, self.terms(memory_bytes), &mut ByteThrottle::new(0)).await.ok();
+        }
         self.whole.is_some()
     }
 
-    /// Limits the bytes of keys that are in memory at once. One slot is never split.
+    /// Limits the bytes of keys that are in memory at once.
     pub fn limit_memory(&mut self, bytes: u64) {
         self.memory_bytes_max = bytes;
     }
@@ -203,7 +226,7 @@ impl RestorePoint {
         store.description_in(&self.catalog.cluster, &segment, self.chain.base.id).await
     }
 
-    /// Streams the items to `consume`. An empty batch ends each pass.
+    /// Streams the items to `consume`. An empty batch follows the last.
     pub(crate) async fn read(
         &mut self,
         store: &BackupStore,
@@ -211,27 +234,25 @@ impl RestorePoint {
         throttle: &mut ByteThrottle,
         mut consume: impl AsyncFnMut(Vec<RdbItem>) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
-        if let Some(whole) = &self.whole {
-            return self.emit(all_slots(), whole, in_pieces, &mut consume).await;
-        }
-        let mut passes = Passes::new(&self.chain, self.memory_bytes_max);
-        while let Some((slots, replay)) = passes.next(store, &self.chain, throttle).await? {
-            self.emit(slots, &replay, in_pieces, &mut consume).await?;
-            self.whole = (slots == all_slots()).then_some(replay);
-        }
-        Ok(())
+        let replay = match self.whole.take() {
+            Some(replay) => replay,
+            None => self.chain.replay(store, self.terms(self.memory_bytes_max), throttle).await?,
+        };
+        let emitted = self.emit(&replay, in_pieces, &mut consume).await;
+        self.whole = Some(replay);
+        emitted
     }
 
     async fn emit(
         &self,
-        slots: SlotRange,
         replay: &Replay,
         in_pieces: bool,
         consume: &mut impl AsyncFnMut(Vec<RdbItem>) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
         let mut batch = Vec::new();
         let mut bytes = 0;
-        for item in replay::items(slots, replay, self.time_ms()) {
+        for item in replay::items(replay, self.time_ms()) {
+            let item = item?;
             if let RdbItem::Key { payload, .. } = &item {
                 bytes += payload.len();
             }

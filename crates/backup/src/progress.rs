@@ -11,8 +11,8 @@ pub enum BackupEvent<'a> {
     Copied { label: &'a str, keys: u64, total: u64, bytes: u64 },
     /// The file of a database is being verified. The counts span all databases.
     Verified { database: &'a str, keys: u64, total: u64 },
-    /// The archive of a database is being replayed. The counts are of slots that are done.
-    Replayed { database: &'a str, slots: u64, total: u64 },
+    /// The archive of a database is being replayed. The counts are of the bytes of its backup and its segments.
+    Replayed { database: &'a str, bytes: u64, total: u64 },
     /// A database is being restored.
     Restored { database: &'a str, keys: u64, total: u64 },
 }

@@ -64,6 +64,8 @@ pub struct BackupStore {
     pub(crate) master_keys: Option<MasterKeys>,
     pub(crate) reporter: BackupReporter,
     pub(crate) pace: Pace,
+    /// The folder for the temporary trees of replays.
+    pub(crate) scratch: PathBuf,
     /// The expiry in the name of the last marker of a restore, in Unix milliseconds.
     pub(crate) last_marker_ms: parking_lot::Mutex<u64>,
 }
@@ -177,6 +179,7 @@ impl BackupStore {
             objects: Arc::new(files.with_fsync(true)),
             prefix: ObjectPath::default(),
             pace: Pace::default(),
+            scratch: std::env::temp_dir(),
             last_marker_ms: 0.into(),
             folder: Some(PathBuf::from(destination)),
             marker: None,
@@ -219,6 +222,7 @@ impl BackupStore {
             master_keys: None,
             reporter,
             pace: Pace::default(),
+            scratch: std::env::temp_dir(),
             last_marker_ms: 0.into(),
         }
     }
@@ -233,6 +237,12 @@ impl BackupStore {
     #[must_use]
     pub fn in_background(self) -> BackupStore {
         BackupStore { pace: Pace::background(), ..self }
+    }
+
+    /// Puts the temporary trees of replays into this folder, instead of the system's for temporary files.
+    #[must_use]
+    pub fn with_scratch(self, scratch: PathBuf) -> BackupStore {
+        BackupStore { scratch, ..self }
     }
 
     /// The error of a failed request. `path` is relative to the destination, and may be empty.

@@ -142,7 +142,7 @@ impl DevMachine {
     /// Starts the backup worker, and the proxy if the machine is configured to serve clients.
     pub(super) async fn serve(&mut self) -> Result<(), DevError> {
         let member = self.node().member().await;
-        backup_worker::attach(&member, self.dialer.clone());
+        backup_worker::attach(&member, self.dialer.clone(), &self.place.data);
         meridian_server::monitor::attach(&member);
         let Some(clients) = &mut self.clients else { return Ok(()) };
         let shards: Arc<dyn Replicas> = Arc::<meridian_node::Shards>::clone(&member.shards);

@@ -167,7 +167,7 @@ pub(crate) fn memory(evidence: &Evidence<'_>) -> Option<Finding> {
     } else if could_spill && cache.disk_capacity_bytes > *limit {
         let megabytes = cache.disk_capacity_bytes >> 20;
         format!(
-            "add nodes or memory, raise maxmemory, delete data, or with 1 GB of memory to spare keep cold keys on disk: `meridian config set maxdata {megabytes}mb`"
+            "keep cold keys on disk with `meridian config set maxdata {megabytes}mb`, add nodes or memory, raise maxmemory, or delete data"
         )
     } else {
         "add nodes or memory, raise maxmemory, or delete data".to_owned()

@@ -86,8 +86,7 @@ fn machines(Evidence { poll, recent, .. }: &Evidence<'_>, list: &mut Checklist) 
             smallest.node,
             size(memory)
         );
-        let remedy =
-            "set it to two thirds of the memory with `meridian config set maxmemory SIZE`, or add memory";
+        let remedy = "set it to two thirds of the memory after 400 MB with `meridian config set maxmemory SIZE`, or add memory";
         list.flag(limit > memory / 100 * MEMORY_PERCENT_MAX, Warning, "memory", &text, remedy);
     }
 

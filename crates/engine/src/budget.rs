@@ -74,8 +74,14 @@ impl CommandLimits {
     };
 
     /// The limits of a database with a memory limit of `quota` bytes and a limit of `max_work` units; 0 means that it has
-    /// none of its own.
-    pub(crate) fn of(settings: &Settings, format: Format, quota: i64, max_work: u64) -> CommandLimits {
+    /// none of its own. `opened` is as [`CommandLimits::opened`].
+    pub(crate) fn of(
+        settings: &Settings,
+        format: Format,
+        quota: i64,
+        max_work: u64,
+        opened: usize,
+    ) -> CommandLimits {
         let (work, script_work) = match max_work {
             0 => (settings.max_work(), settings.max_script_work(format)),
             own => (own, own),
@@ -91,7 +97,6 @@ impl CommandLimits {
         let batch_growth = |limit: Option<usize>, least: usize| {
             limit.map_or(usize::MAX, |limit| (limit / BATCH_GROWTH_SHARE).max(least))
         };
-        let opened = CommandLimits::opened_max(settings);
         CommandLimits {
             opened,
             batch_opened: opened,
@@ -104,11 +109,15 @@ impl CommandLimits {
         }
     }
 
-    /// The value of [`CommandLimits::opened`] for all databases.
+    /// The value of [`CommandLimits::opened`] for all databases. `of_entry` applies without `maxdata`.
     #[inline]
-    pub(crate) fn opened_max(settings: &Settings) -> usize {
+    pub(crate) fn opened_max(settings: &Settings, of_entry: Option<usize>) -> usize {
         let share = usize::try_from(settings.maxmemory).unwrap_or(usize::MAX) / opened::MAXMEMORY_DIVISOR;
-        if settings.data_limit().is_some() { share.max(1) } else { usize::MAX }
+        if settings.data_limit().is_some() {
+            share.max(1)
+        } else {
+            of_entry.map_or(usize::MAX, |bytes| bytes.max(1))
+        }
     }
 
     /// The limits of a read with this allowance.

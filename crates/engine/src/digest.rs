@@ -120,10 +120,10 @@ impl Digest {
     }
 
     /// Hashes the next piece of `copied`, and returns its size in bytes; `None` after the last. Needs no access to the
-    /// engine.
+    /// engine, and may wait for the disk.
     ///
     /// # Errors
-    /// Fails if a record in memory is so corrupt that its encoding cannot be decoded.
+    /// As [`ExportChunk::next_items`], and if a record in memory is so corrupt that its encoding cannot be decoded.
     pub fn add_next(&mut self, copied: &mut ExportChunk) -> Result<Option<usize>, CorruptSnapshot> {
         let chunk = copied.take_chunk();
         if !chunk.is_empty() {
@@ -133,9 +133,9 @@ impl Digest {
         let (record, cursor, mut hasher) = match self.large.take() {
             Some(begun) => begun,
             None => {
-                let Some(record) = copied.next_large() else { return Ok(None) };
+                let Some(record) = copied.next_large() else { return Ok(copied.read_more()?.then_some(0)) };
                 encode_record_head(&mut piece, record.value.kind, &record.key, record.expiry);
-                let hasher = record_hasher(record.database(), record.db_index());
+                let hasher = record_hasher(record.database, record.db_index);
                 (record, 0, hasher)
             }
         };
@@ -143,9 +143,7 @@ impl Digest {
         hasher.write(&piece);
         match next {
             Some(next) => self.large = Some((record, next, hasher)),
-            None => {
-                self.add(record.database(), record.db_index(), slot_of(&record.key), &record.key, &hasher)
-            }
+            None => self.add(record.database, record.db_index, slot_of(&record.key), &record.key, &hasher),
         }
         Ok(Some(piece.len()))
     }

@@ -255,6 +255,7 @@ impl Engine {
         let shared = &mut self.store.shared;
         shared.full = false;
         shared.format = entry.format;
+        shared.opened_max = entry.opened_max;
         shared.real_time = entry.real_time.unwrap_or(shared.real_time);
         shared.changes.real_time = shared.real_time;
         shared.key_watch.waiters.begin_entry(entry.claims);

@@ -1,8 +1,8 @@
 //! Encodes and parses a Raft log entry: a header followed by sections of command records.
 //!
-//! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64 | real time u64 | claims u32 | session u64 per
+//! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64 | real time u64 | opened KiB u32 | claims u32 | session u64 per
 //! claim`, then per section `database u32 | session u64 | first_sequence u64 | watermark u64 | count u32 | slot version
-//! u64 | lane u32 | length u32 | command records`. Format 7 has no real time (see [`Builder::real_time`]), and
+//! u64 | lane u32 | length u32 | command records`. Format 7 lacks the fields of [`Builder::real_time`] and [`Builder::limit_opened`], and
 //! `legacy/entry.rs` has the older layouts. The highest bit of `count` marks a section of [`Builder::recorded_section`].
 //! An entry without sections is a tick: it only advances time. The leader encodes an entry once, and the bytes are the
 //! same on disk and on every replica.
@@ -22,6 +22,8 @@ pub(crate) const HEADER_BYTES: usize = 17;
 const ALL_CLAIMED: u32 = u32::MAX;
 /// The real time of an entry that keeps that of the previous one.
 const SAME_REAL_TIME: u64 = u64::MAX;
+/// The limit for opened values of an entry that has none.
+const ANY_OPENED: u32 = u32::MAX;
 /// The bit of a section's count that marks its changes as recorded.
 const RECORDED: u32 = 1 << 31;
 /// Encoded size of a section's header in bytes, including the field for the commands' length.
@@ -36,7 +38,10 @@ pub(crate) fn format_byte(format: Format) -> u8 {
 
 /// Size of the header in bytes, without the sessions of its claims.
 fn header_bytes(format: Format) -> usize {
-    HEADER_BYTES + 12 + 8 * usize::from(format.has(Feature::RealTimes))
+    HEADER_BYTES
+        + 12
+        + 8 * usize::from(format.has(Feature::RealTimes))
+        + 4 * usize::from(format.has(Feature::Spilling))
 }
 
 /// Why this build cannot apply an entry.
@@ -134,6 +139,15 @@ impl Builder {
     pub fn real_time(&mut self, real_time: RealTime) {
         if self.format.has(Feature::RealTimes) {
             self.bytes[HEADER_BYTES + 8..][..8].copy_from_slice(&real_time.to_bits().to_le_bytes());
+        }
+    }
+
+    /// Limits the stored values that each of the entry's commands opens, as `maxdata` does, in a shard without that setting.
+    /// The bytes are rounded down to KiB.
+    pub fn limit_opened(&mut self, bytes: Option<usize>) {
+        if self.format.has(Feature::Spilling) {
+            let kibibytes = bytes.and_then(|bytes| u32::try_from(bytes >> 10).ok()).unwrap_or(ANY_OPENED);
+            self.bytes[HEADER_BYTES + 16..][..4].copy_from_slice(&kibibytes.to_le_bytes());
         }
     }
 
@@ -277,6 +291,8 @@ pub(crate) struct Entry<'a> {
     pub(crate) admitted: u64,
     /// Set by [`Builder::real_time`].
     pub(crate) real_time: Option<RealTime>,
+    /// Set by [`Builder::limit_opened`].
+    pub(crate) opened_max: Option<usize>,
     /// The sessions whose blocked clients the entry may serve, little endian; `None` for all. Set by [`Builder::claim`].
     pub(crate) claims: Option<&'a [[u8; 8]]>,
     pub(crate) sections: &'a [u8],
@@ -309,8 +325,11 @@ impl<'a> Entry<'a> {
             SAME_REAL_TIME
         };
         let real_time = (bits != SAME_REAL_TIME).then(|| RealTime::from_bits(bits));
+        let kibibytes =
+            if format.has(Feature::Spilling) { u32::from_le_bytes(take(&mut rest)?) } else { ANY_OPENED };
+        let opened_max = (kibibytes != ANY_OPENED).then_some((kibibytes as usize) << 10);
         let claims = take_claims(&mut rest)?;
-        Ok(Entry { format, header, admitted, real_time, claims, sections: rest })
+        Ok(Entry { format, header, admitted, real_time, opened_max, claims, sections: rest })
     }
 
     /// Iterates over the sections.

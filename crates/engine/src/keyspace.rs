@@ -144,6 +144,8 @@ pub(crate) struct StoreContext {
     pub(crate) full: bool,
     /// The databases whose own memory limit is declared reached for the rest of the entry.
     pub(crate) full_databases: Vec<u32>,
+    /// See [`Builder::limit_opened`](crate::entry::Builder::limit_opened). Every entry sets it, so no snapshot needs it.
+    pub(crate) opened_max: Option<usize>,
     /// The format of the current entry.
     pub(crate) format: Format,
     /// Whether the current command has changed anything.
@@ -211,6 +213,7 @@ impl StoreContext {
             self.format,
             quota,
             database.map_or(0, |database| database.max_work),
+            CommandLimits::opened_max(&self.settings, self.opened_max),
         )
     }
 
@@ -251,6 +254,7 @@ impl Store {
             archive_orders: Vec::new(),
             check: None,
             full: false,
+            opened_max: None,
             full_databases: Vec::new(),
             format: Format::FIRST,
             changed: false,

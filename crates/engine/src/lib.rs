@@ -84,8 +84,8 @@ pub use running::RunningScripts;
 pub use slot_move::{CopyPosition, SlotAssignment, SlotCopyError, SlotMoveOrder, SlotMoveReply};
 pub use snapshot::{CorruptSnapshot, Restorer};
 pub use spill::{
-    Checkpoint, CheckpointChunk, Commit, EmptyCache, Fetch, FetchedRows, MemoryTree, SpilledRecords,
-    is_checkpoint,
+    Checkpoint, CheckpointChunk, Commit, EmptyCache, Fetch, FetchedRows, MemoryTree, Overflow, ScratchCommit,
+    SpilledRecords, StoredSizes, is_checkpoint,
 };
 pub use stats::{CallCount, DatabaseFigures, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
 pub use trace::{CallTrace, TracedKey};

@@ -6,14 +6,20 @@
 //! incrementally, and [`Restorer`] reads it.
 
 mod codec;
+mod reading;
+mod records;
 mod restore;
 mod walk;
 mod walks;
 
-pub(crate) use codec::{Input, decode_record, encode_record, encode_record_head, put_bytes, put_varint};
+pub(crate) use codec::{
+    Input, decode_record, decode_record_head, encode_record, encode_record_head, put_bytes, put_varint,
+};
+pub(crate) use reading::{ReadSpace, Reading};
+pub(crate) use records::{LargeRecord, SlotRecords};
 pub(crate) use restore::RunHead;
 pub use restore::{CorruptSnapshot, Restorer};
-pub(crate) use walk::{LargeRecord, SlotRecords, Walk};
+pub(crate) use walk::Walk;
 pub(crate) use walks::{CHECKPOINT, WHOLE, Walks};
 
 /// The snapshot version that this build writes. It also reads earlier ones.

@@ -12,6 +12,8 @@ mod fetch;
 mod head;
 mod records;
 pub(crate) mod row;
+mod scratch;
+mod sizes;
 mod view;
 
 pub(crate) use checkpoint::{ChangedKeys, write_rows};
@@ -21,4 +23,6 @@ pub use fetch::{Fetch, FetchedRows};
 pub(crate) use head::SpaceHead;
 pub use head::is_checkpoint;
 pub use records::SpilledRecords;
-pub(crate) use view::{Loan, View, unless_unreadable};
+pub use scratch::{Overflow, ScratchCommit};
+pub use sizes::StoredSizes;
+pub(crate) use view::{FoundRow, Loan, Outline, View, unless_unreadable};

@@ -20,7 +20,7 @@ mod murmur;
 mod packed;
 mod set;
 mod shared_deque;
-mod shared_map;
+pub(crate) mod shared_map;
 pub(crate) mod stream;
 mod string;
 mod zset;
@@ -204,6 +204,15 @@ macro_rules! collections {
         pub(crate) enum ValueRef<'a> {
             Str { bytes: &'a [u8], form: StringForm },
             $($variant($seen<'a, $type>)),+
+        }
+
+        /// The name that `TYPE` reports for a kind of snapshots; `None` if there is no such kind.
+        pub(crate) fn type_name(kind: u8) -> Option<&'static str> {
+            match kind {
+                STRING_KIND => Some("string"),
+                $($kind => Some($name),)+
+                _ => None,
+            }
         }
 
         impl Value {

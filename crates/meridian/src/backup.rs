@@ -157,8 +157,8 @@ fn reporter(progress: Arc<ProgressDisplay>) -> BackupReporter {
         BackupEvent::Verified { database, keys, total } => {
             progress.show(|| format!("checking {database}: {} %", percent(keys, total)));
         }
-        BackupEvent::Replayed { database, slots, total } => {
-            progress.show(|| format!("replaying {database}: {} %", percent(slots, total)));
+        BackupEvent::Replayed { database, bytes, total } => {
+            progress.show(|| format!("replaying {database}: {} %", percent(bytes, total)));
         }
         BackupEvent::Restored { database, keys, total } => {
             progress.show(|| format!("{database}: {} %, {keys} keys", percent(keys, total)));

@@ -430,6 +430,8 @@ impl DatabaseLoads {
             rate: self.rate(id),
             memory_bytes: held.clone().map(|held| held.memory_bytes).sum(),
             keys: held.clone().map(|held| held.keys).sum(),
+            cold_bytes: held.clone().map(|held| held.cold_bytes).sum(),
+            disk_reads: held.clone().map(|held| held.disk_reads).sum(),
             storage_bytes: held.map(|held| held.storage_bytes).sum(),
         })
     }

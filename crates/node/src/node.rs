@@ -133,7 +133,7 @@ impl Default for LogLimits {
         let log = LogOptions::default();
         LogLimits {
             segment_bytes: log.segment_bytes,
-            cache_bytes: log.cache_bytes,
+            cache_bytes: log.cache_bytes.min(meridian_rt::machine::memory_bytes() / 32),
             snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
             spool_bytes: 2 << 30,
             backlog_bytes: 256 << 20,

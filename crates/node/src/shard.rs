@@ -10,9 +10,11 @@ pub(crate) mod backlog;
 mod blocked_clients;
 mod claims;
 mod clock;
+mod cold_reads;
 pub(crate) mod consistency;
 mod corruption;
 pub(crate) mod databases;
+mod disk_turns;
 mod disk_waits;
 mod dry_run;
 mod durability;
@@ -79,8 +81,8 @@ pub use load::WriteStage;
 pub use memory::NodeMemory;
 use proposer::Proposer;
 pub use resolver::resolve_transactions;
-use state::ReadAttempt;
 pub use state::ShardState;
+use state::{ColdKeys, ReadAttempt};
 
 /// A replica with its Raft group and its queue.
 #[derive(derive_more::Debug)]
@@ -107,6 +109,7 @@ pub struct Shard {
     figures: Mutex<figures::LastFigures>,
     dry_run_backoff: dry_run::DryRunBackoff,
     has_quorum_reads: AtomicBool,
+    cold_reads: cold_reads::ColdReads,
 }
 
 impl Shard {
@@ -148,6 +151,7 @@ impl Shard {
             figures: Mutex::default(),
             dry_run_backoff: dry_run::DryRunBackoff::default(),
             has_quorum_reads: false.into(),
+            cold_reads: cold_reads::ColdReads::default(),
         });
         // Apply any quarantine before the replica serves its first read.
         shard.obey_verdict();
@@ -248,13 +252,14 @@ impl Shard {
     pub fn digest(&self) -> (u64, u128) {
         self.state.digest()
     }
-}
 
-impl Replica for Shard {
-    fn read(
+    /// See [`Replica::read`].
+    #[inline]
+    fn read_under_lease(
         &self,
         database: DatabaseId,
         slot_version: u64,
+        cold: ColdKeys,
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> LocalReadReply {
@@ -268,7 +273,14 @@ impl Replica for Shard {
         let start = replies.len();
         let min_index = self.group.announced_commit();
         let moment = Moment::Now(clock.now_ms());
-        let answer = match self.state.read(database, slot_version, min_index, moment, commands, replies) {
+        let answer = match self.state.read(
+            database,
+            slot_version,
+            min_index,
+            (moment, cold),
+            commands,
+            replies,
+        ) {
             // Check the lease again: the process may have been paused during the read.
             ReadAttempt::Answered(Ok(looked)) if self.group.can_read() => {
                 notifications::publish(&self.hub, &looked.effects);
@@ -285,6 +297,7 @@ impl Replica for Shard {
             )
             | ReadAttempt::Busy
             | ReadAttempt::Learns => LocalReadReply::Queue,
+            ReadAttempt::Cold => LocalReadReply::Cold,
             ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long))
                 if self.needs_tick.swap(false, Ordering::Relaxed) =>
             {
@@ -296,6 +309,18 @@ impl Replica for Shard {
             replies.truncate(start);
         }
         answer
+    }
+}
+
+impl Replica for Shard {
+    fn read(
+        &self,
+        database: DatabaseId,
+        slot_version: u64,
+        commands: &[u8],
+        replies: &mut Vec<u8>,
+    ) -> LocalReadReply {
+        self.read_under_lease(database, slot_version, ColdKeys::Unknown, commands, replies)
     }
 
     fn dry_run(&self, database: DatabaseId, slot_version: u64, command: &[u8]) -> Option<Bytes> {
@@ -323,6 +348,14 @@ impl Replica for Shard {
         Ok(())
     }
 
+    fn read_cold(&self, batch: Batch) -> Result<(), BatchOutcome> {
+        self.begin_cold_read(batch)
+    }
+
+    fn has_cold_reads(&self, lane: u32) -> bool {
+        self.cold_reads.has_lane(lane)
+    }
+
     fn follower_read(
         &self,
         database: DatabaseId,
@@ -330,7 +363,7 @@ impl Replica for Shard {
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> FollowerReadReply {
-        self.answer_follower_read(database, wanted, commands, replies)
+        self.answer_follower_read(database, wanted, ColdKeys::Unknown, commands, replies)
     }
 
     fn follower_read_soon(

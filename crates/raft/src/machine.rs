@@ -100,8 +100,9 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
-    /// What the next proposal has to wait for, because a snapshot in progress cannot keep up. Called before each proposal.
-    fn backpressure(&self) -> Option<BoxFuture<'static, ()>> {
+    /// What a proposal has to wait for: a snapshot in progress that cannot keep up, or the disk. Called before it is applied.
+    fn backpressure(&self, index: u64, payload: &Bytes) -> Option<BoxFuture<'static, ()>> {
+        let _ = (index, payload);
         None
     }
 
@@ -254,15 +255,20 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
         let mut running_since = Instant::now();
         let mut read_ahead = Vec::new().into_iter();
         while let Some((entry, responder)) = entries.try_next().await? {
-            if let Some(caught_up) = self.machine.backpressure() {
-                self.progress.closed.run_until_cancelled(caught_up).await;
-            }
             if self.is_closed() {
                 // openraft expects the stream to be consumed.
                 continue;
             }
             let entry = self.log.load(entry, entries.size_hint().0, &mut read_ahead)?;
             let index = entry.log_id.index();
+            if let EntryPayload::Normal(proposal) = &entry.payload
+                && let Some(ready) = self.machine.backpressure(index, &proposal.0)
+            {
+                self.progress.closed.run_until_cancelled(ready).await;
+                if self.is_closed() {
+                    continue;
+                }
+            }
             if let Some(last) = self.applied.as_ref().map(|last| last.index())
                 && index != last + 1
             {

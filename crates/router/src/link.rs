@@ -636,14 +636,15 @@ impl Link {
         // A read that waits in the queue must not be overtaken by a later read of the same client.
         let is_queued = |other: &QueuedPart| other.client == item.client && !other.logged && !other.resolved;
         let overtakes = || state.items.range(..index).any(is_queued);
-        let mut is_slow = false;
-        if !item.logged && item.before == 0 && !overtakes() {
+        let mut way = LocalReadReply::Queue;
+        if !item.logged && replica.has_cold_reads(item.lane()) {
+            way = LocalReadReply::Cold;
+        } else if !item.logged && item.before == 0 && !overtakes() {
             let mut replies = Vec::with_capacity(item.commands.len() * 2 + 64);
             match replica.read(item.database, item.slot_version, &item.commands, &mut replies) {
                 LocalReadReply::Done => return Some(Some(BatchOutcome::Done(replies.into()))),
                 LocalReadReply::Malformed => return Some(Some(BatchOutcome::Malformed)),
-                LocalReadReply::Queue => {}
-                LocalReadReply::Slow => is_slow = true,
+                later => way = later,
             }
         }
         let sink: Arc<dyn OutcomeSink> = self.this.upgrade()?;
@@ -660,8 +661,7 @@ impl Link {
             deadline: item.log_deadline(),
             ticket: BatchTicket { sink, number: wire_ticket },
         };
-        let taken = if is_slow { replica.read_blocking(batch) } else { replica.enqueue(batch) };
-        Some(taken.err())
+        Some(way.submit(replica, batch).err())
     }
 
     fn request(

@@ -150,8 +150,26 @@ pub enum LocalReadReply {
     Queue,
     /// The reads are slow: use [`Replica::read_blocking`].
     Slow,
+    /// The reads need keys that are on disk: use [`Replica::read_cold`].
+    Cold,
     /// The bytes are not valid read commands.
     Malformed,
+}
+
+impl LocalReadReply {
+    /// Passes a batch that was not answered at once to `replica`, in the way that this names.
+    ///
+    /// # Errors
+    /// The reason why the batch was not accepted. Its ticket is then not used.
+    pub fn submit(self, replica: &dyn Replica, batch: Batch) -> Result<(), BatchOutcome> {
+        match self {
+            LocalReadReply::Slow => replica.read_blocking(batch),
+            LocalReadReply::Cold => replica.read_cold(batch),
+            LocalReadReply::Queue | LocalReadReply::Done | LocalReadReply::Malformed => {
+                replica.enqueue(batch)
+            }
+        }
+    }
 }
 
 /// The freshness that a follower read requires of a replica.
@@ -279,6 +297,20 @@ pub trait Replica: Send + Sync + Debug {
     /// The reason why the batch was not accepted. Its ticket is then not used.
     fn read_blocking(&self, batch: Batch) -> Result<(), BatchOutcome> {
         self.enqueue(batch)
+    }
+
+    /// Serves reads once their keys have come from the disk. Only the later reads of their lane wait for them.
+    ///
+    /// # Errors
+    /// The reason why the batch was not accepted. Its ticket is then not used.
+    fn read_cold(&self, batch: Batch) -> Result<(), BatchOutcome> {
+        self.enqueue(batch)
+    }
+
+    /// Whether a lane has reads that wait for the disk. Its later reads must follow them through [`Replica::read_cold`].
+    fn has_cold_reads(&self, lane: u32) -> bool {
+        let _ = lane;
+        false
     }
 
     /// Completes the ticket with the reply to a blocked command, once there is one.

@@ -84,6 +84,33 @@ pub fn leave_worker() {
     }
 }
 
+thread_local! {
+    /// The time that this thread has spent in [`on_disk`] during the innermost [`timing_disk`].
+    static DISK_TIME: Cell<Option<Duration>> = const { Cell::new(None) };
+}
+
+/// Runs work that usually needs no disk, and returns how long it has spent [`on_disk`].
+pub fn timing_disk<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let outer = DISK_TIME.replace(Some(Duration::ZERO));
+    let done = work();
+    (done, DISK_TIME.replace(outer).unwrap_or_default())
+}
+
+/// Runs a read that may wait for the disk. Within [`timing_disk`], the thread leaves its worker once such reads add up.
+#[inline]
+pub fn on_disk<T>(read: impl FnOnce() -> T) -> T {
+    const WORKER_TIME_MAX: Duration = Duration::from_millis(2);
+    let Some(before) = DISK_TIME.get() else { return read() };
+    let begun = Instant::now();
+    let done = read();
+    let after = before + begun.elapsed();
+    DISK_TIME.set(Some(after));
+    if before < WORKER_TIME_MAX && after >= WORKER_TIME_MAX {
+        leave_worker();
+    }
+    done
+}
+
 /// Lets other threads run on this core, unless this thread has just done so. Long work calls it between its steps, without a
 /// lock that writes need.
 ///

@@ -17,6 +17,13 @@ pub fn memory_bytes() -> u64 {
 
 static TRIM_MEMORY: OnceLock<fn()> = OnceLock::new();
 
+/// The most data that a node keeps in this much memory: two thirds of what its fixed needs leave, which are those of the log, the
+/// checkpoints and the threads.
+pub fn room_for_data(memory_bytes: u64) -> u64 {
+    const FIXED_BYTES: u64 = 400 << 20;
+    memory_bytes.saturating_sub(FIXED_BYTES).max(memory_bytes / 4) / 3 * 2
+}
+
 /// Names the allocator's function for [`trim_memory`]. Only the first call counts.
 pub fn trim_memory_with(trim: fn()) {
     TRIM_MEMORY.get_or_init(|| trim);

@@ -8,7 +8,7 @@ mod browse;
 
 use std::{
     error::Error,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Weak},
     thread,
     time::Duration,
@@ -28,6 +28,7 @@ use meridian_rt::{
     net::{Dialer, Pool},
 };
 use meridian_security::key_source::load_backup_keys;
+use meridian_storage::ScratchTree;
 use meridian_topology::{
     AttemptEnd, BackupJob, BackupOutcome, BackupResult, BackupSchedule, ClusterMap, Feature, Job, JobWork,
     NodeId,
@@ -55,9 +56,16 @@ const ARCHIVE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 const KEY_INTERVAL: Duration = Duration::from_secs(1);
 const ADOPTION_BACKOFF: Backoff = Backoff::new(KEY_INTERVAL, Duration::from_secs(300));
 
-/// Lets a node take part in scheduled backups until it stops.
-pub fn attach(member: &Arc<Member>, dialer: Dialer) {
-    let worker = Worker { node: member.id, maps: member.map(), dialer, member: Arc::downgrade(member) };
+/// The folder of a data directory for the temporary trees of replays. That for temporary files may be in memory.
+const SCRATCH_FOLDER: &str = "scratch";
+
+/// Lets a node with this data directory take part in scheduled backups until it stops.
+pub fn attach(member: &Arc<Member>, dialer: Dialer, data: &Path) {
+    let scratch = data.join(SCRATCH_FOLDER);
+    let left_in = scratch.clone();
+    drop(spawn_blocking(move || ScratchTree::sweep(&left_in)));
+    let worker =
+        Worker { node: member.id, maps: member.map(), dialer, member: Arc::downgrade(member), scratch };
     let watcher = worker.clone();
     member.attach_destination_watch(move |schedule, stop| watcher.clone().watch(schedule, stop).boxed());
     let runner = worker.clone();
@@ -81,15 +89,11 @@ pub fn attach(member: &Arc<Member>, dialer: Dialer) {
     member.attach_backup_browser(browse::browser());
 }
 
-async fn probe(
-    request: &ProbeBackupsRequest,
-    key_file: &std::path::Path,
-) -> Result<ProbeBackupsResponse, JobError> {
+async fn probe(request: &ProbeBackupsRequest, key_file: &Path) -> Result<ProbeBackupsResponse, JobError> {
     let no_key = || JobError::from("--encrypt needs the setting backup_key_file");
     let keys = request.encrypt.then(|| load_backup_keys(key_file)?.ok_or_else(no_key)).transpose()?;
     // A missing folder is not created for this step: its file system may not be mounted.
-    let is_missing =
-        || request.destination.starts_with('/') && !std::path::Path::new(&request.destination).exists();
+    let is_missing = || request.destination.starts_with('/') && !Path::new(&request.destination).exists();
     if request.step() == ProbeStep::FindMarker && is_missing() {
         return Ok(ProbeBackupsResponse { lacks_marker: true, ..ProbeBackupsResponse::default() });
     }
@@ -106,6 +110,7 @@ struct Worker {
     maps: watch::Receiver<Arc<ClusterMap>>,
     dialer: Dialer,
     member: Weak<Member>,
+    scratch: PathBuf,
 }
 
 impl Worker {
@@ -143,7 +148,11 @@ impl Worker {
         let keys = if schedule.key.is_some() { load_backup_keys(&self.key_file())? } else { None };
         // A missing folder is not created: its file system may not be mounted.
         let store = BackupStore::open(&schedule.destination, JOB_RETRY_TIMEOUT, reporter())?;
-        let store = store.with_keys(keys).expecting(schedule.marker).in_background();
+        let store = store
+            .with_keys(keys)
+            .expecting(schedule.marker)
+            .with_scratch(self.scratch.clone())
+            .in_background();
         Ok(Box::pin(run_job(&store, &self.cluster(), map, job, stop)).await)
     }
 
@@ -184,7 +193,9 @@ impl Worker {
             }
             _ => BackupStore::open(destination, JOB_RETRY_TIMEOUT, reporter())?,
         };
-        let store = store.expecting(schedule.as_ref().and_then(|schedule| schedule.marker));
+        let store = store
+            .with_scratch(self.scratch.clone())
+            .expecting(schedule.as_ref().and_then(|schedule| schedule.marker));
         let JobWork::Backup { encrypt, .. } = job.request.work else {
             return Ok(store.with_keys(load_backup_keys(&self.key_file())?));
         };

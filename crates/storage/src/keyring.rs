@@ -159,6 +159,14 @@ impl Keyring {
         Keyring(Arc::new(Shared { has_master, current, state, changed }))
     }
 
+    /// A keyring with one data key, which is stored nowhere.
+    pub(crate) fn ephemeral() -> Result<Keyring, meridian_cipher::Error> {
+        let keyring = Keyring::new(None);
+        keyring.0.state.lock().keys.insert(1, Arc::new(Some(DataKey::generate()?)));
+        keyring.0.current.store(1, Relaxed);
+        Ok(keyring)
+    }
+
     /// Whether the process was started with a master key.
     pub fn has_master(&self) -> bool {
         self.0.has_master

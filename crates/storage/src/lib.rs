@@ -36,3 +36,4 @@ pub use snapshot::{SnapshotFile, SnapshotReader, SnapshotWriter, Snapshots};
 pub use spill::{Spill, Upkeep};
 pub use spool::Spool;
 pub use start::{GroupFilter, Inspection, Storage, StorageOptions, Verified};
+pub use tree::{BLOCK_CACHE_BYTES, ScratchTree};

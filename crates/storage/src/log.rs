@@ -211,6 +211,11 @@ impl Log {
         self.0.spares.has_room()
     }
 
+    /// Adds this many bytes to the reserve, in place of those of the last call. It stays within a quarter of the disk.
+    pub fn reserve(&self, bytes: u64) {
+        self.0.spares.reserve(bytes);
+    }
+
     /// Whether free disk space is so low that groups must compact their logs early.
     pub fn is_cramped(&self) -> bool {
         self.0.spares.is_cramped()

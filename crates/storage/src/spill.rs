@@ -134,6 +134,11 @@ impl Spill {
         if self.has_ended() { Err(no_tree()) } else { Ok(state) }
     }
 
+    /// The size of the tree in bytes; 0 without one.
+    pub fn bytes(&self) -> u64 {
+        self.trees.shown.lock().bytes
+    }
+
     /// Whether this access has ended.
     pub fn has_ended(&self) -> bool {
         let access = self.trees.access.lock();

@@ -6,6 +6,7 @@
 mod codec;
 mod disguise;
 mod lsm;
+mod scratch;
 mod simulated;
 mod view;
 
@@ -21,6 +22,7 @@ use meridian_topology::{RowChange, RowKey, Rows};
 
 pub(crate) use self::view::{Health, View};
 use self::{codec::RowCodec, lsm::LsmTree, simulated::SimulatedTree};
+pub use self::{lsm::BLOCK_CACHE_BYTES, scratch::ScratchTree};
 use crate::{
     Keyring, durable,
     keyring::{KeyHeader, KeyUse, PLAIN},

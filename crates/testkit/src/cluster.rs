@@ -600,7 +600,8 @@ impl Cluster {
         }
     }
 
-    fn print_logs(&self) {
+    /// Shows the ends of the nodes' logs.
+    pub fn print_logs(&self) {
         self.logs_printed.set(true);
         for node in &self.nodes {
             eprintln!("--- the end of {}'s log\n{}", node.name(), log::tail(node.log()));

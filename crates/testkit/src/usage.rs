@@ -29,11 +29,30 @@ pub fn cpu_time(processes: &[u32]) -> Result<Duration> {
 /// # Errors
 /// If it is gone.
 pub fn memory(process: u32) -> Result<u64> {
-    let path = format!("/proc/{process}/status");
-    let status = fs::read_to_string(&path).with_context(|| path.clone())?;
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).with_context(|| path.clone())?;
-    let kibibytes: u64 = line.trim().trim_end_matches("kB").trim().parse()?;
-    Ok(kibibytes << 10)
+    Ok(field(process, "status", "RssAnon:")? << 10)
+}
+
+/// The most memory that a process has had, in bytes.
+///
+/// # Errors
+/// If it is gone.
+pub fn peak_memory(process: u32) -> Result<u64> {
+    Ok(field(process, "status", "VmHWM:")? << 10)
+}
+
+/// The bytes that a process has read from devices, and written to them.
+///
+/// # Errors
+/// If it is gone.
+pub fn disk_traffic(process: u32) -> Result<[u64; 2]> {
+    Ok([field(process, "io", "read_bytes:")?, field(process, "io", "write_bytes:")?])
+}
+
+fn field(process: u32, file: &str, name: &str) -> Result<u64> {
+    let path = format!("/proc/{process}/{file}");
+    let text = fs::read_to_string(&path).with_context(|| path.clone())?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name)).with_context(|| path.clone())?;
+    Ok(line.trim_end_matches("kB").trim().parse()?)
 }
 
 /// Lets this process open as many files and connections as the system allows.

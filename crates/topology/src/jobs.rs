@@ -126,7 +126,7 @@ pub struct JobProgress {
     pub phase: JobPhase,
     /// The name of the database that it works on.
     pub database: String,
-    /// The keys or slots that the step has done.
+    /// The keys or bytes that the step has done.
     pub done: u64,
     /// An estimate of all of them.
     pub total: u64,

@@ -181,8 +181,12 @@ pub struct Traffic {
 pub struct DataSize {
     /// The number of keys.
     pub keys: u64,
-    /// Bytes of data in memory.
+    /// Bytes of memory that the data takes, or would take if none of it were cold.
     pub memory_bytes: u64,
+    /// The part of that which the leaders have in memory.
+    pub resident_bytes: u64,
+    /// The keys that the leaders have read from disk since their replicas were opened.
+    pub disk_reads: u64,
     /// Bytes on disk: the database's keys in the latest snapshots, and its commands in the logs after them.
     pub storage_bytes: u64,
 }

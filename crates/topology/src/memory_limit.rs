@@ -11,7 +11,12 @@ pub const WHOLE_QUOTA: u32 = 1_000_000;
 impl Limits {
     /// Whether the database has an eviction policy.
     pub fn evicts(&self) -> bool {
-        !["", "noeviction"].contains(&self.eviction.as_str())
+        Limits::is_policy(&self.eviction)
+    }
+
+    /// Whether a value of [`Limits::eviction`] evicts keys.
+    pub fn is_policy(eviction: &str) -> bool {
+        !["", "noeviction"].contains(&eviction)
     }
 
     /// The memory limit as it was given, per shard or else in total, for sizing buffers. 0: none.

@@ -14,6 +14,7 @@ mod follow;
 mod footprint;
 mod import;
 mod omissions;
+mod scratch;
 mod staging;
 
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub use import::indexes::SearchIndexes;
 pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource};
 pub use meridian_resp::Value as DatabaseReply;
 pub use omissions::Omissions;
+pub use scratch::overflow_in;
 pub use staging::name_in_slot;
 
 /// Reads and writes the keys of running servers. Live migration shares this with import.

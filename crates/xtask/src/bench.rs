@@ -9,6 +9,7 @@ mod archive;
 mod backup;
 mod cluster;
 mod databases;
+mod disk;
 mod durability;
 mod encryption;
 mod expiry;
@@ -102,6 +103,12 @@ enum Part {
     Search,
     /// Vector search against faiss; needs `--vectors`.
     Vectors,
+    /// Ten times the memory, against Kvrocks and the last release. Only if named; needs root and `--kvrocks`.
+    Disk,
+    /// How memory, checkpoints and failovers depend on the cold keys. Only if named; needs root.
+    DiskGrowth,
+    /// Backups, restores, checks, moves and more at ten times the memory. Only if named; needs root.
+    DiskOperations,
 }
 
 /// What `cargo xtask bench` takes.
@@ -132,6 +139,8 @@ pub(crate) struct BenchOptions {
     peer: one_shard::Peer,
     #[command(flatten)]
     vectors: vectors::VectorOptions,
+    #[command(flatten)]
+    disk: disk::DiskOptions,
 }
 
 /// How long and how often things are measured.
@@ -188,6 +197,7 @@ pub(crate) fn run(options: &BenchOptions) -> Result<()> {
         against::measure(&binary, other, effort, &mut table)?;
     }
     measure_parts(&binary, options, effort, wanted, &mut table)?;
+    disk::measure(&binary, options, effort, &mut table)?;
     let text = format!("{}\n{}", conditions(options, effort), table.markdown());
     table::print(&text)?;
     if let Some(path) = &options.write {

@@ -57,7 +57,7 @@ struct JobProgress {
     phase: &'static str,
     /// The database that the job works on.
     database: Option<String>,
-    /// The keys that this phase has done; slots while it is `replaying`.
+    /// The keys that this phase has done; bytes while it is `replaying`.
     done: u64,
     /// An estimate of all of them, if there is one.
     total: Option<u64>,

@@ -47,6 +47,10 @@ struct SlotsDescription {
 #[schemars(inline)]
 struct UsageDescription {
     memory_bytes: Option<u64>,
+    /// The part of `memory_bytes` that the leaders have in memory. The rest is only on their disks.
+    resident_bytes: Option<u64>,
+    /// The keys that the leaders have read from disk since their replicas were opened.
+    disk_reads: Option<u64>,
     /// The size of one replica on disk: the keys in the last snapshot, and the commands in the log since then.
     storage_bytes: Option<u64>,
     keys: Option<u64>,
@@ -78,6 +82,8 @@ impl DatabaseDescription {
         let size = listed.size.value();
         let usage = UsageDescription {
             memory_bytes: size.map(|size| size.memory_bytes),
+            resident_bytes: size.map(|size| size.resident_bytes),
+            disk_reads: size.map(|size| size.disk_reads),
             storage_bytes: size.map(|size| size.storage_bytes),
             keys: size.map(|size| size.keys),
             age_ms: listed.size.age_ms(),

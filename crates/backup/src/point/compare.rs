@@ -5,9 +5,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use meridian_engine::{Dialect, Plain, RdbItem, ReplayError};
-use meridian_rt::{Backoff, Retry, machine, random};
+use meridian_rt::{Backoff, Retry, random};
 use meridian_topology::{
-    BackupResult, ClusterMap, DatabaseId, SLOT_COUNT, SlotRange, all_slots, have_slot, slot_count, slot_of,
+    BackupResult, ClusterMap, DatabaseId, SLOT_COUNT, Slot, SlotRange, all_slots, have_slot, slot_count,
+    slot_of,
 };
 use sha2::{Digest, Sha256};
 
@@ -16,7 +17,7 @@ use super::{
     catalog::Catalog,
     chain::{BreakKind, Chain, Cut},
     creation::Created,
-    replay::{self, Passes},
+    replay::{self, ReplayTerms},
 };
 use crate::{
     BackupError, BackupStore, ByteThrottle, SavedShard,
@@ -26,10 +27,8 @@ use crate::{
     read::{FileReader, IN_PLACE_BYTES_MAX},
 };
 
-/// The replay may take this much memory, or as much as a quarter of the backup's file, within an eighth of the machine's.
-const MEMORY_BYTES: u64 = 256 << 20;
-/// Each pass reads the whole backup. If more are needed, a test covers only some slots, chosen at random.
-const PASSES_MAX: usize = 9;
+/// A test replays about this many bytes of a backup's file. Of a larger one, it covers only some slots, chosen at random.
+const TESTED_BYTES_MAX: u64 = 1 << 30;
 /// How long a job waits for segments, in all. Followers get 30 s to upload entries that their leader lacks.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(2));
@@ -115,6 +114,9 @@ impl ArchiveTester<'_> {
     /// If the store fails, which says nothing about the archive.
     async fn test(&mut self, previous: &Base, new: &Base) -> Result<ArchiveTest, BackupError> {
         let failure = match Box::pin(self.compare(previous, new)).await {
+            Err(error @ BackupError::Replay(ReplayError::Scratch(_))) => {
+                return Ok(ArchiveTest::Skipped(error.to_string()));
+            }
             Err(BackupError::Replay(ReplayError::Rejected { shard, index, .. })) => {
                 format!("a change in entry {index} of shard {shard} does not fit its key")
             }
@@ -141,9 +143,7 @@ impl ArchiveTester<'_> {
             ));
         }
         let mut wanted = None;
-        let turn = random::next_u64();
-        let file_bytes = new.saved().bytes.max(previous.saved().bytes);
-        let memory_bytes = MEMORY_BYTES.max((file_bytes / 4).min(machine::memory_bytes() / 8));
+        let slots = slots_to_test(new.saved().bytes.max(previous.saved().bytes), random::next_u64());
         loop {
             let chain = Chain::trace(store, &self.catalog, previous, Cut::of(new)).await?;
             let broken = chain.broken.clone().map(|broken| (broken.kind, broken.reason));
@@ -156,14 +156,13 @@ impl ArchiveTester<'_> {
                 return Ok(ArchiveTest::Passed(Duration::ZERO));
             }
             if is_worth_trying {
-                let mut passes = Passes::new(&chain, memory_bytes);
-                let digester = Digester::new(new, passes.keep(PASSES_MAX, turn));
+                let digester = Digester::new(new, slots);
                 let wanted = match wanted {
                     Some(wanted) => wanted,
                     None => *wanted.insert(digest_of_file(store, new, digester).await?),
                 };
                 let stopwatch = store.pace.stopwatch();
-                match digest_of_replay(store, &chain, passes, digester).await {
+                match digest_of_replay(store, &chain, digester).await {
                     Ok(found) if found == wanted => {
                         let tested = slot_count(&[digester.slots]);
                         if digester.slots != all_slots() {
@@ -196,6 +195,15 @@ impl ArchiveTester<'_> {
             }
         }
     }
+}
+
+/// One of the equal parts of a file of this size that a test can cover, which `turn` selects.
+fn slots_to_test(file_bytes: u64, turn: u64) -> SlotRange {
+    let slots: Vec<Slot> = Slot::all().collect();
+    let parts = file_bytes.div_ceil(TESTED_BYTES_MAX).clamp(1, SLOT_COUNT.into());
+    let parts: Vec<&[Slot]> = slots.chunks(slots.len().div_ceil(parts as usize)).collect();
+    let part = parts[(turn % parts.len() as u64) as usize];
+    SlotRange { first: part[0], last: part[part.len() - 1] }
 }
 
 /// A digest of keys, libraries and the catalog that depends neither on their order nor on their encoding.
@@ -293,14 +301,26 @@ async fn digest_of_file(
 async fn digest_of_replay(
     store: &BackupStore,
     chain: &Chain,
-    mut passes: Passes,
-    mut digester: Digester,
+    digester: Digester,
 ) -> Result<DataDigest, BackupError> {
-    let mut throttle = ByteThrottle::new(0);
-    while let Some((slots, replay)) = passes.next(store, chain, &mut throttle).await? {
-        let add =
-            move |burst: &mut Burst| digester.add_all(replay::items(slots, &replay, digester.time_ms), burst);
-        digester = store.pace.compute(chain.is_large(), add).await?;
+    let hash_seed = u128::from(random::next_u64()) << 64 | u128::from(random::next_u64());
+    let terms = ReplayTerms { slots: digester.slots, memory_bytes: super::node_memory_bytes(), hash_seed };
+    let replay = chain.replay(store, terms, &mut ByteThrottle::new(0)).await?;
+    let add = move |burst: &mut Burst| {
+        let mut items = replay::items(&replay, digester.time_ms).inspect(|_| burst.rest_if_due());
+        items.try_fold(digester, |digester, item| item.map(|item| digester.add(item)))
+    };
+    Ok(store.pace.compute(chain.is_large(), add).await??.digest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_turns_of_a_large_file_cover_all_slots() {
+        assert_eq!(slots_to_test(TESTED_BYTES_MAX, 5), all_slots());
+        let turns: Vec<SlotRange> = (0..7).map(|turn| slots_to_test(7 * TESTED_BYTES_MAX, turn)).collect();
+        assert!(Slot::all().all(|slot| have_slot(&turns, slot)) && slot_count(&turns) == SLOT_COUNT);
     }
-    Ok(digester.digest)
 }

@@ -5,10 +5,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::Mutex;
 
 use super::{
-    PointInTime, REPLAY_MEMORY_BYTES, RestorePoint,
+    PointInTime, RestorePoint,
     base::Base,
     catalog::Catalog,
     chain::{Chain, Cut},
+    replay_memory_bytes,
     roster::{Roster, SCAN_SLACK_MS},
     search,
 };
@@ -95,7 +96,7 @@ impl<'s> PointFinder<'s> {
         for warning in warnings(&self.listed, &chain, point) {
             reporter.note(&format!("warning: {warning}"));
         }
-        Ok(RestorePoint { catalog, chain, memory_bytes_max: REPLAY_MEMORY_BYTES, whole: None })
+        Ok(RestorePoint { catalog, chain, memory_bytes_max: replay_memory_bytes(), whole: None })
     }
 
     /// Searches among the good `copies` of a name, which it sorts, the oldest first.

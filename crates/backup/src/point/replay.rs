@@ -1,12 +1,13 @@
-//! Replays a chain in passes over the slots, so that its keys fit into a given memory.
+//! Replays a chain in one pass. The keys that exceed a given memory go into a temporary tree.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use futures_util::future::try_join_all;
 use meridian_cipher::DataKey;
 use meridian_engine::{ChangeBatch, DataChange, RdbItem, Replay, ReplayError, ReplayStep};
-use meridian_rt::{clock, random};
-use meridian_topology::{DatabaseId, SLOT_COUNT, ShardId, Slot, SlotRange, all_slots};
+use meridian_rt::clock;
+use meridian_topology::{DatabaseId, ShardId, SlotRange};
+use meridian_transfer::overflow_in;
 
 use super::{catalog::INDEXES_IN_FLIGHT, chain::Chain};
 use crate::{
@@ -17,99 +18,37 @@ use crate::{
 
 /// Segments are read in groups of about this size.
 const GROUP_BYTES: u64 = 16 << 20;
-/// The first guess of the memory that a byte of a backup's file takes.
-const MEMORY_PER_FILE_BYTE: u64 = 2;
 
-/// Why a pass has ended early.
-enum Abort {
-    /// Its keys have exceeded the memory.
-    Memory,
-    Failed(BackupError),
-}
-
-impl<E: Into<BackupError>> From<E> for Abort {
-    fn from(error: E) -> Abort {
-        Abort::Failed(error.into())
-    }
-}
-
-/// The passes of one replay.
-#[derive(Debug)]
-pub(super) struct Passes {
-    /// The slots of the passes that are left, the next one last.
-    left: Vec<SlotRange>,
-    memory_bytes_max: u64,
-}
-
-impl Passes {
-    pub(super) fn new(chain: &Chain, memory_bytes_max: u64) -> Passes {
-        let count =
-            chain.base.saved().bytes.saturating_mul(MEMORY_PER_FILE_BYTE).div_ceil(memory_bytes_max.max(1));
-        let slots: Vec<Slot> = Slot::all().collect();
-        let width = slots.len().div_ceil(count.clamp(1, SLOT_COUNT.into()) as usize);
-        let left = slots
-            .chunks(width)
-            .rev()
-            .map(|chunk| SlotRange { first: chunk[0], last: chunk[chunk.len() - 1] });
-        Passes { left: left.collect(), memory_bytes_max }
-    }
-
-    /// Keeps at most `count` adjacent passes, which `turn` selects. Returns their slots.
-    pub(super) fn keep(&mut self, count: usize, turn: u64) -> SlotRange {
-        let first = (turn % self.left.len().div_ceil(count) as u64) as usize * count;
-        self.left = self.left.iter().copied().skip(first).take(count).collect();
-        SlotRange { first: self.left[self.left.len() - 1].first, last: self.left[0].last }
-    }
-
-    /// Replays the next slots, in ascending order. A pass that exceeds the memory is split and begun again, unless it has
-    /// only one slot.
-    ///
-    /// # Errors
-    /// If the base or a segment is damaged, records do not fit, or the store fails.
-    pub(super) async fn next(
-        &mut self,
-        store: &BackupStore,
-        chain: &Chain,
-        throttle: &mut ByteThrottle,
-    ) -> Result<Option<(SlotRange, Replay)>, BackupError> {
-        while let Some(slots) = self.left.pop() {
-            let database = &chain.base.saved().name;
-            let total = SLOT_COUNT.into();
-            store.reporter.report(BackupEvent::Replayed {
-                database,
-                slots: slots.first.number().into(),
-                total,
-            });
-            let memory_bytes_max = if slots.first == slots.last { u64::MAX } else { self.memory_bytes_max };
-            match Box::pin(Pass::run(store, chain, slots, memory_bytes_max, throttle)).await {
-                Err(Abort::Memory) => {
-                    let middle = slots.first.number().midpoint(slots.last.number());
-                    let [last, first] =
-                        [middle, middle + 1].map(|number| Slot::new(number).expect("it is within the range"));
-                    self.left.extend([SlotRange { first, ..slots }, SlotRange { last, ..slots }]);
-                }
-                Err(Abort::Failed(error)) => return Err(error),
-                Ok(replay) => return Ok(Some((slots, replay))),
-            }
-        }
-        Ok(None)
-    }
+/// What a replay covers, and how.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReplayTerms {
+    pub(super) slots: SlotRange,
+    pub(super) memory_bytes: u64,
+    /// Decides the order of the keys.
+    pub(super) hash_seed: u128,
 }
 
 impl Chain {
-    /// Whether its replay is worth a thread.
-    pub(super) fn is_large(&self) -> bool {
+    /// The size of its base and its segments, which have other databases too.
+    pub(super) fn bytes(&self) -> u64 {
         let segments = self.shards.values().flat_map(|shard| &shard.segments).map(|segment| segment.bytes);
-        segments.fold(self.base.saved().bytes, u64::saturating_add) > IN_PLACE_BYTES_MAX
+        segments.fold(self.base.saved().bytes, u64::saturating_add)
     }
 
-    /// Replays all slots in one pass. `None` if that needs more memory, or fails.
-    pub(super) async fn replay_within(&self, store: &BackupStore, memory_bytes_max: u64) -> Option<Replay> {
-        if Passes::new(self, memory_bytes_max).left.len() > 1 {
-            return None;
-        }
-        let throttle = &mut ByteThrottle::new(0);
-        Box::pin(Pass::run(store, self, all_slots(), memory_bytes_max, throttle)).await.ok()
+    /// Whether its replay is worth a thread.
+    pub(super) fn is_large(&self) -> bool {
+        self.bytes() > IN_PLACE_BYTES_MAX
+    }
+
+    /// # Errors
+    /// If the base or a segment is damaged, records do not fit, or the store or the temporary tree fails.
+    pub(super) async fn replay(
+        &self,
+        store: &BackupStore,
+        terms: ReplayTerms,
+        throttle: &mut ByteThrottle,
+    ) -> Result<Replay, BackupError> {
+        Box::pin(Pass::run(store, self, terms, throttle)).await
     }
 
     /// The part of a shard's batch that precedes the cut's position. The replay itself skips later times.
@@ -134,14 +73,15 @@ impl Chain {
     }
 }
 
-/// The replay of one range of slots.
+/// A replay in progress.
 struct Pass<'p> {
     store: &'p BackupStore,
     chain: &'p Chain,
     /// `None` while a thread has it, and after an error.
     replay: Option<Replay>,
     is_large: bool,
-    memory_bytes_max: u64,
+    /// The bytes of the chain that it has read.
+    read_bytes: u64,
     /// The data keys, by name.
     keys: BTreeMap<Option<String>, Option<DataKey>>,
 }
@@ -157,17 +97,16 @@ impl Pass<'_> {
     async fn run(
         store: &BackupStore,
         chain: &Chain,
-        slots: SlotRange,
-        memory_bytes_max: u64,
+        ReplayTerms { slots, memory_bytes, hash_seed }: ReplayTerms,
         throttle: &mut ByteThrottle,
-    ) -> Result<Replay, Abort> {
+    ) -> Result<Replay, BackupError> {
         let base = &chain.base;
-        let seed = u128::from(random::next_u64()) << 64 | u128::from(random::next_u64());
-        let replay =
-            Replay::new(DatabaseId(base.id), &[slots], &base.replay_bases(), chain.cut.time_ms, seed)?;
+        let mut replay =
+            Replay::new(DatabaseId(base.id), &[slots], &base.replay_bases(), chain.cut.time_ms, hash_seed)?;
+        replay.overflow_into(overflow_in(store.scratch.clone(), memory_bytes));
         let is_large = chain.is_large();
         let mut pass =
-            Pass { store, chain, replay: Some(replay), is_large, memory_bytes_max, keys: BTreeMap::new() };
+            Pass { store, chain, replay: Some(replay), is_large, read_bytes: 0, keys: BTreeMap::new() };
         let reader = FileReader {
             store,
             backup: &base.backup.name,
@@ -175,7 +114,13 @@ impl Pass<'_> {
             in_pieces: true,
             copy_to: None,
         };
-        let load = async |items: Vec<_>| {
+        let load = async |items: Vec<RdbItem>| {
+            let payloads = items.iter().map(|item| match item {
+                RdbItem::Key { payload, .. } | RdbItem::Piece { payload, .. } => payload.len() as u64,
+                _ => 0,
+            });
+            // The file is compressed, so the values add up to more.
+            pass.advance_by(payloads.sum::<u64>().min(base.saved().bytes - pass.read_bytes));
             pass.step(move |replay, burst| {
                 items.iter().inspect(|_| burst.rest_if_due()).try_for_each(|item| replay.load(item))
             })
@@ -203,22 +148,30 @@ impl Pass<'_> {
         Ok(pass.replay.expect("no step has failed"))
     }
 
-    /// Changes the replay, and checks its memory.
+    fn advance_by(&mut self, bytes: u64) {
+        self.read_bytes += bytes;
+        let (database, total) = (&self.chain.base.saved().name, self.chain.bytes());
+        self.store.reporter.report(BackupEvent::Replayed { database, bytes: self.read_bytes, total });
+    }
+
+    /// Changes the replay.
     async fn step<T: Send + 'static>(
         &mut self,
         change: impl FnOnce(&mut Replay, &mut Burst) -> Result<T, ReplayError> + Send + 'static,
-    ) -> Result<T, Abort> {
+    ) -> Result<T, BackupError> {
         let mut replay = self.replay.take().expect("no step follows an error");
-        let work = move |burst: &mut Burst| {
-            change(&mut replay, burst).map(|outcome| (outcome, replay.data_bytes(), replay))
-        };
-        let (outcome, bytes, replay) = self.store.pace.compute(self.is_large, work).await??;
+        let work = move |burst: &mut Burst| change(&mut replay, burst).map(|outcome| (outcome, replay));
+        let (outcome, replay) = self.store.pace.compute(self.is_large, work).await??;
         self.replay = Some(replay);
-        if bytes as u64 > self.memory_bytes_max { Err(Abort::Memory) } else { Ok(outcome) }
+        Ok(outcome)
     }
 
     /// Applies a shard's batches until none is left, or one waits for another shard. Returns whether any is done.
-    async fn advance(&mut self, backlog: &mut Backlog, throttle: &mut ByteThrottle) -> Result<bool, Abort> {
+    async fn advance(
+        &mut self,
+        backlog: &mut Backlog,
+        throttle: &mut ByteThrottle,
+    ) -> Result<bool, BackupError> {
         let shard = backlog.shard;
         let mut has_advanced = false;
         loop {
@@ -248,6 +201,7 @@ impl Pass<'_> {
                 group.push(segment);
             }
             let batches = self.read(&group).await?;
+            self.advance_by(bytes);
             throttle.wait(batches.iter().map(|batch| batch.bytes().len()).sum()).await;
             backlog.batches = batches.into_iter().filter_map(|batch| self.chain.trim(shard, batch)).collect();
         }
@@ -273,10 +227,8 @@ impl Pass<'_> {
     }
 }
 
-/// The items of a pass that have not expired by `time_ms`. Only the first pass has the function libraries.
-pub(super) fn items(slots: SlotRange, replay: &Replay, time_ms: u64) -> impl Iterator<Item = RdbItem> {
+/// The items of a replay that have not expired by `time_ms`.
+pub(super) fn items(replay: &Replay, time_ms: u64) -> impl Iterator<Item = Result<RdbItem, ReplayError>> {
     // Expiries are real times, and `time_ms` is in the future if its shard had a lead.
-    replay
-        .items(time_ms.min(clock::wall_ms()))
-        .filter(move |item| slots.first.number() == 0 || !matches!(item, RdbItem::Library(_)))
+    replay.items(time_ms.min(clock::wall_ms()))
 }

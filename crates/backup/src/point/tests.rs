@@ -93,13 +93,20 @@ async fn every_second_comes_back_through_a_slot_move_overlaps_and_passes() {
         let (time_ms, wanted) = &history[3];
         let mut point = find(&world, PointInTime::At(*time_ms)).await.unwrap();
         assert!(point.load_within(&world.store, u64::MAX).await);
-        let bytes = point.whole.take().unwrap().data_bytes();
-        assert!(point.load_within(&world.store, bytes as u64 * 2).await);
-        assert_eq!(&data(point.items(&world.store).await.unwrap(), 0), wanted);
-        assert!(!point.load_within(&world.store, bytes as u64 / 2).await);
-        point.limit_memory(bytes as u64 / 2);
-        assert_eq!(&data(point.items(&world.store).await.unwrap(), 0), wanted);
-        assert!(point.whole.is_none(), "it took several passes");
+        let in_memory = point.items(&world.store).await.unwrap();
+        assert_eq!(&data(in_memory.clone(), 0), wanted);
+        assert!(!point.load_within(&world.store, 1).await);
+        let scratch = tempfile::tempdir().unwrap();
+        world.store.scratch = scratch.path().to_owned();
+        point.limit_memory(1);
+        assert_eq!(
+            point.items(&world.store).await.unwrap(),
+            in_memory,
+            "a repeated restore has the same order"
+        );
+        assert_eq!(scratch.path().read_dir().unwrap().count(), 1, "the keys are in a tree");
+        drop(point);
+        assert_eq!(scratch.path().read_dir().unwrap().count(), 0);
         assert_eq!(restored(&world, PointInTime::Latest).await.unwrap(), history[5].1);
         if is_encrypted {
             world.store.master_keys = None;

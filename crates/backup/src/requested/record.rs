@@ -38,7 +38,7 @@ impl Draft {
                 (JobPhase::Copying, database, self.copied_keys + keys, self.expected_keys)
             }
             BackupEvent::Verified { database, keys, total } => (JobPhase::Verifying, database, keys, total),
-            BackupEvent::Replayed { database, slots, total } => (JobPhase::Replaying, database, slots, total),
+            BackupEvent::Replayed { database, bytes, total } => (JobPhase::Replaying, database, bytes, total),
             BackupEvent::Restored { database, keys, total } => (JobPhase::Restoring, database, keys, total),
         };
         self.report.progress = JobProgress { phase, database: database.to_owned(), done, total };

@@ -15,9 +15,6 @@ use crate::{
     StoredBackup, Wanted, error::interruptible, request_hash, restore::has_lost_shard, while_protected,
 };
 
-/// The limit for the keys of one pass of a replay. The node's memory is needed for its replicas.
-const REPLAY_BYTES_MAX: u64 = 256 << 20;
-
 impl Attempt<'_> {
     pub(super) async fn restore(&self, asked: &RestoreRequest) -> Result<(), BackupError> {
         let Attempt { store, job, stop, .. } = *self;
@@ -86,7 +83,7 @@ impl Attempt<'_> {
         };
         let (backup, mut point) = wanted.find(self.store, Some(&self.cluster.admin)).await?;
         for point in point.iter_mut() {
-            point.limit_memory(REPLAY_BYTES_MAX);
+            point.limit_memory(crate::point::node_memory_bytes());
         }
         Ok((backup, point))
     }

@@ -85,7 +85,7 @@ impl OpenedValues {
 }
 
 impl Meter {
-    /// Whether opened values are counted, which is so with `maxdata`.
+    /// Whether opened values are counted, which is so with `maxdata`, or if the leader keeps keys on disk.
     #[inline]
     pub(crate) fn counts_opened(&self) -> bool {
         self.limits().batch_opened != usize::MAX

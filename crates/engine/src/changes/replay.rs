@@ -3,11 +3,10 @@
 //! The keys live in a scratch keyspace whose clock stands at 0, so nothing expires except through a record. Otherwise
 //! a key would be lost if a later record extends its expiry.
 
-use crate::keyspace::Visited;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter};
-use meridian_topology::{DatabaseId, Format, ShardId, Slot, SlotRange, are_valid_ranges, slot_of};
+use meridian_topology::{DatabaseId, Format, ShardId, Slot, SlotRange, are_valid_ranges, have_slot, slot_of};
 use smallvec::SmallVec;
 
 use super::{
@@ -17,9 +16,10 @@ use super::{
 use crate::{
     budget::Meter,
     dispatch::{Handler, handler},
-    keyspace::{DB_COUNT, Database, Key, Store, StoredKey, Writer},
+    keyspace::{DB_COUNT, Database, Key, SlotKeys, Store, StoredKey, Visited, Writer},
     random::Random,
     rdb::{self, Plain, RdbItem},
+    spill::{Overflow, unless_unreadable},
     value::StringForm,
 };
 
@@ -35,6 +35,9 @@ pub enum ReplayError {
     /// A value of the backup cannot be decoded.
     #[error("the backup's value of the key \"{}\" is damaged", .0.escape_ascii())]
     Value(Vec<u8>),
+    /// The temporary tree has failed, for this reason. That says nothing about the backup or the records.
+    #[error("the keys that exceed the replay's memory cannot be kept on disk: {0}")]
+    Scratch(String),
     /// A batch belongs to another database.
     #[error("the changes belong to database {}", .0.0)]
     Database(DatabaseId),
@@ -94,8 +97,7 @@ struct Progress {
     waiting: Option<(u64, usize)>,
 }
 
-/// A replay of some slots of one database. Replays of different slots are independent, so memory can be bounded by
-/// making several passes.
+/// A replay of some slots of one database. Replays of different slots are independent.
 ///
 /// [Load](Replay::load) the backup first, then [apply](Replay::apply) the batches of every shard that has served the
 /// slots since. The caller must know that it has them all: an entry without changes has no batch, so a missing batch
@@ -104,7 +106,7 @@ struct Progress {
 pub struct Replay {
     database: DatabaseId,
     until_ms: u64,
-    store: Store,
+    keys: ScratchKeys,
     libraries: Vec<Vec<u8>>,
     /// Encoded. It is kept outside the store, so that no key is marked for an index.
     catalog: Vec<u8>,
@@ -141,7 +143,7 @@ impl Replay {
         Ok(Replay {
             database,
             until_ms,
-            store,
+            keys: ScratchKeys { store, overflow: None },
             libraries: Vec::new(),
             catalog: Vec::new(),
             tenures,
@@ -149,6 +151,11 @@ impl Replay {
             db_index: 0,
             is_in_pieces: false,
         })
+    }
+
+    /// Bounds the memory of the keys from now on.
+    pub fn overflow_into(&mut self, overflow: Overflow) {
+        self.keys.overflow = Some(overflow);
     }
 
     /// Adds the next item of the backup. Keys of other slots are skipped.
@@ -181,7 +188,7 @@ impl Replay {
         if !self.tenures.is_wanted(slot_of(name)) {
             return Ok(());
         }
-        let loaded = with_writer(&mut self.store, |writer| {
+        let loaded = self.keys.write(|writer| {
             writer.select(self.db_index);
             let key = writer.key(name);
             if extends {
@@ -190,7 +197,7 @@ impl Replay {
                 // A time of 0 is due even on the scratch clock.
                 restore(writer, key, decode(payload)?, expires_at.map(|at_ms| at_ms.max(1)))
             }
-        });
+        })?;
         loaded.map_err(|_| ReplayError::Value(name.clone()))
     }
 
@@ -219,15 +226,14 @@ impl Replay {
             catalog: &mut self.catalog,
             replies: Vec::new(),
         };
-        let waits_at = with_writer(&mut self.store, |writer| {
-            // Times are ordered only per key, so a later record does not end the batch.
-            for (at, record) in batch.records().enumerate().skip(done) {
-                if record.time_ms <= self.until_ms && target.apply(writer, record)? == ReplayStep::Waits {
-                    return Ok(Some(at));
-                }
+        let mut waits_at = None;
+        // Times are ordered only per key, so a later record does not end the batch.
+        for (at, record) in batch.records().enumerate().skip(done) {
+            if record.time_ms <= self.until_ms && target.apply(&mut self.keys, record)? == ReplayStep::Waits {
+                waits_at = Some(at);
+                break;
             }
-            Ok(None)
-        })?;
+        }
         progress.waiting = waits_at.map(|at| (index, at));
         if waits_at.is_some() {
             return Ok(ReplayStep::Waits);
@@ -268,22 +274,18 @@ impl Replay {
         self.shards.values().map(|progress| (progress.index, progress.waiting)).collect()
     }
 
-    /// Bytes of memory that the keys take.
+    /// Bytes of memory that the keys take, or would take without a tree.
     pub fn data_bytes(&mut self) -> usize {
-        self.store.settle();
-        self.store.size().bytes
+        self.keys.store.settle();
+        self.keys.store.size().bytes
     }
 
     /// The libraries and the catalog, then the keys of each numbered database, without the data that has expired by
-    /// `time_ms`. Values are encoded one at a time, each as a whole.
-    pub fn items(&self, time_ms: u64) -> impl Iterator<Item = RdbItem> {
-        let keys = self.store.keyspaces().flat_map(move |(_, db_index, keyspace)| {
-            // A repeated restore relies on this order. That of a table depends on its seed.
-            let records = keyspace.slots().flat_map(|keys| {
-                let mut records: Vec<Visited<'_>> = keys.iter().collect();
-                records.sort_unstable_by(|one, other| one.key().cmp(other.key()));
-                records
-            });
+    /// `time_ms`. Values are encoded one at a time, each as a whole. Their order follows from the keys and the hash seed.
+    /// Nothing after an error is valid.
+    pub fn items(&self, time_ms: u64) -> impl Iterator<Item = Result<RdbItem, ReplayError>> {
+        let keys = self.keys.store.keyspaces().flat_map(move |(_, db_index, keyspace)| {
+            let records = keyspace.slots().flat_map(SlotKeys::iter);
             let is_live = move |record: &Visited<'_>| {
                 record.expiry().is_none_or(|at_ms| at_ms > time_ms) && record.has_parts(time_ms)
             };
@@ -297,16 +299,51 @@ impl Replay {
         // Only the shard of slot 0 has a catalog that is never stale.
         let has_catalog = !self.catalog.is_empty() && self.tenures.is_wanted(Slot::default());
         let catalog = has_catalog.then(|| RdbItem::Catalog(self.catalog.clone()));
-        self.libraries.iter().cloned().map(RdbItem::Library).chain(catalog).chain(keys)
+        let mut items = self.libraries.iter().cloned().map(RdbItem::Library).chain(catalog).chain(keys);
+        std::iter::from_fn(move || unless_unreadable(|| items.next()).ok_or_else(unreadable).transpose())
     }
 }
 
-fn with_writer<R>(store: &mut Store, write: impl FnOnce(&mut Writer<'_>) -> R) -> R {
-    let database = store.databases.entry(0).or_insert_with(|| Database::new(0));
-    let outcome =
-        write(&mut Writer::new(database, &mut store.shared, &Random::new(0), &Meter::unlimited(), 0));
-    drop(store.shared.lazy_free.take());
-    outcome
+/// The keys of a replay.
+#[derive(Debug)]
+struct ScratchKeys {
+    store: Store,
+    overflow: Option<Overflow>,
+}
+
+fn unreadable() -> ReplayError {
+    ReplayError::Scratch("its files cannot be read".to_owned())
+}
+
+impl ScratchKeys {
+    /// Makes one change, and then brings the keys back within their memory.
+    fn write<R>(&mut self, write: impl FnOnce(&mut Writer<'_>) -> R) -> Result<R, ReplayError> {
+        let ScratchKeys { store, overflow } = self;
+        let change = || {
+            let database = store.databases.entry(0).or_insert_with(|| Database::new(0));
+            let outcome =
+                write(&mut Writer::new(database, &mut store.shared, &Random::new(0), &Meter::unlimited(), 0));
+            store.settle();
+            drop(store.shared.lazy_free.take());
+            overflow.as_mut().map_or(Ok(()), |overflow| overflow.relieve(store)).map(|()| outcome)
+        };
+        unless_unreadable(change)
+            .ok_or_else(unreadable)?
+            .map_err(|error| ReplayError::Scratch(error.to_string()))
+    }
+
+    /// Makes a change for each of these slots that has keys in one of these numbered databases.
+    fn write_slots(
+        &mut self,
+        db_indexes: &[u8],
+        slots: &[SlotRange],
+        write: impl Fn(&mut Writer<'_>, Slot),
+    ) -> Result<(), ReplayError> {
+        let keyspaces = self.store.keyspaces().filter(|(_, db_index, _)| db_indexes.contains(db_index));
+        let used = keyspaces.flat_map(|(.., keyspace)| keyspace.slots()).map(|keys| keys.slot);
+        let used: BTreeSet<Slot> = used.filter(|slot| have_slot(slots, *slot)).collect();
+        used.into_iter().try_for_each(|slot| self.write(|writer| write(writer, slot)))
+    }
 }
 
 /// Decodes a DUMP payload.
@@ -343,20 +380,19 @@ struct Target<'a> {
 }
 
 impl Target<'_> {
-    fn apply(
-        &mut self,
-        writer: &mut Writer<'_>,
-        record: ChangeRecord<'_>,
-    ) -> Result<ReplayStep, ReplayError> {
+    fn apply(&mut self, keys: &mut ScratchKeys, record: ChangeRecord<'_>) -> Result<ReplayStep, ReplayError> {
         let source @ Source { shard, index } = self.source;
         let time_ms = record.time_ms;
         let missing = |NotServed| ReplayError::Missing { shard, index };
         match record.change {
             DataChange::Key { db_index, key, change } => {
                 if self.tenures.admits(source, slot_of(key), record.slot_version).map_err(missing)? {
-                    writer.select(db_index);
-                    writer.replay_at(time_ms);
-                    self.change_key(writer, key, change).map_err(|error| ReplayError::Rejected {
+                    let changed = keys.write(|writer| {
+                        writer.select(db_index);
+                        writer.replay_at(time_ms);
+                        self.change_key(writer, key, change)
+                    });
+                    changed?.map_err(|error| ReplayError::Rejected {
                         shard,
                         index,
                         key: key.to_vec(),
@@ -370,13 +406,24 @@ impl Target<'_> {
                 }
                 let (slots, is_all) = self.tenures.served(source, &slots);
                 for db_index in db_index.map_or(0..DB_COUNT, |db_index| db_index..db_index + 1) {
-                    writer.select(db_index);
-                    if is_all { writer.flush() } else { drop(writer.take_slots(&slots)) }
+                    if is_all {
+                        keys.write(|writer| {
+                            writer.select(db_index);
+                            writer.flush();
+                        })?;
+                    } else {
+                        keys.write_slots(&[db_index], &slots, |writer, slot| {
+                            writer.select(db_index);
+                            writer.take_slot(slot, drop);
+                        })?;
+                    }
                 }
             }
             DataChange::Swap { db_indexes, slots, .. } => match self.tenures.served(source, &slots) {
-                (_, true) => writer.swap(db_indexes[0], db_indexes[1]),
-                (slots, false) => swap_slots(writer, db_indexes, &slots),
+                (_, true) => keys.write(|writer| writer.swap(db_indexes[0], db_indexes[1]))?,
+                (slots, false) => {
+                    keys.write_slots(&db_indexes, &slots, |writer, slot| swap_slot(writer, db_indexes, slot))?
+                }
             },
             DataChange::Functions(libraries) if self.tenures.admits_functions(source) => {
                 *self.libraries = libraries.map(<[u8]>::to_vec).collect();
@@ -429,10 +476,12 @@ impl Target<'_> {
     }
 }
 
-fn swap_slots(writer: &mut Writer<'_>, [one, other]: [u8; 2], slots: &[SlotRange]) {
+fn swap_slot(writer: &mut Writer<'_>, [one, other]: [u8; 2], slot: Slot) {
     let taken = [one, other].map(|db_index| {
         writer.select(db_index);
-        writer.take_slots(slots)
+        let mut records = Vec::new();
+        writer.take_slot(slot, |record| records.push(record));
+        records
     });
     for (records, db_index) in taken.into_iter().zip([other, one]) {
         writer.select(db_index);

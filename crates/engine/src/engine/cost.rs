@@ -103,6 +103,8 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Record<'_>) -> ExpectedC
         EngineCommand::TxFetch | EngineCommand::TxRun => return ExpectedCost::Script,
         // The cost grows with the product of the two lengths.
         EngineCommand::Lcs => true,
+        // Its patterns name keys that no fetch foresees.
+        EngineCommand::SortRo if reader.keyspace().is_some_and(|keys| keys.space(local).is_some()) => true,
         EngineCommand::MoveSlots => call.args().iter().any(|order| {
             order.len() > LONG_BYTES
                 || empties(order) && reader.keyspace().is_some_and(|keyspace| keyspace.keys() > LONG_KEYS)

@@ -1,6 +1,9 @@
 //! Exports point-in-time copies of single databases in Redis' RDB format, while commands continue to run.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::{Mutex, PoisonError, Weak},
+};
 
 use meridian_topology::{DatabaseId, DatabaseMode, Format, Slot, SlotRange, slot_of};
 
@@ -8,9 +11,10 @@ use super::Engine;
 use crate::{
     digest::Digest,
     keyspace::{DB_COUNT, Keyspace},
+    lazy_free::LazyFree,
     rdb,
     real_time::{RealTime, ShardTime},
-    snapshot::{CorruptSnapshot, LargeRecord, Walk},
+    snapshot::{CorruptSnapshot, LargeRecord, Reading, Walk},
     spill::unless_unreadable,
 };
 
@@ -55,6 +59,8 @@ pub struct ExportChunk {
     large: VecDeque<LargeRecord>,
     /// The large record that is being encoded piece by piece.
     export: Option<rdb::LargeKeyExport>,
+    /// In the last chunk, the keys that are in a view of the tree, and how many bytes of them to read at once.
+    reading: Option<(Weak<Mutex<Reading>>, usize)>,
 }
 
 /// The export cannot continue, because the replica's state has been replaced since it began, or the export has
@@ -68,26 +74,45 @@ impl ExportChunk {
         std::mem::take(&mut self.chunk)
     }
 
+    /// Reads the next keys from the view, and waits for the disk. Returns false if none are left.
+    pub(crate) fn read_more(&mut self) -> Result<bool, CorruptSnapshot> {
+        let Some((reading, budget)) = &self.reading else { return Ok(false) };
+        let reading = reading.upgrade().ok_or(CorruptSnapshot::Incomplete)?;
+        let mut reading = reading.lock().unwrap_or_else(PoisonError::into_inner);
+        match unless_unreadable(|| reading.chunk(*budget, &mut self.large)) {
+            Some(Some(chunk)) => self.chunk = chunk,
+            Some(None) => self.reading = None,
+            None => return Err(CorruptSnapshot::Unreadable),
+        }
+        Ok(self.reading.is_some())
+    }
+
     pub(crate) fn next_large(&mut self) -> Option<LargeRecord> {
         self.large.pop_front()
     }
 
     /// The next RDB bytes for the keys in `slots`, and the number of keys that begin in those bytes; `None` after the
-    /// last. A large key comes in several pieces. Needs no access to the engine.
+    /// last. A large key comes in several pieces. Needs no access to the engine, and may wait for the disk.
     ///
     /// # Errors
-    /// Fails only if this build cannot decode its own output.
+    /// [`CorruptSnapshot::Incomplete`] if the export has ended meanwhile, [`CorruptSnapshot::Unreadable`] if the tree cannot be
+    /// read, and others if this build cannot decode its own output.
     pub fn next_items(&mut self, slots: &BTreeSet<Slot>) -> Option<Result<(Vec<u8>, u64), CorruptSnapshot>> {
-        if !self.chunk.is_empty() {
-            let chunk = std::mem::take(&mut self.chunk);
-            return Some(rdb::items(&chunk, self.time, |slot| slots.contains(&slot)));
-        }
         loop {
+            if !self.chunk.is_empty() {
+                return Some(rdb::items(&self.take_chunk(), self.time, |slot| slots.contains(&slot)));
+            }
             if let Some(piece) = self.export.as_mut().and_then(Iterator::next) {
                 return Some(Ok((piece, 0)));
             }
             self.export = None;
-            let record = self.large.pop_front()?;
+            let Some(record) = self.large.pop_front() else {
+                match self.read_more() {
+                    Ok(true) => continue,
+                    Ok(false) => return None,
+                    Err(error) => return Some(Err(error)),
+                }
+            };
             let is_wanted = slots.contains(&slot_of(&record.key));
             if let Some((head, export)) =
                 is_wanted.then(|| rdb::LargeKeyExport::begin(record, self.time)).flatten()
@@ -123,7 +148,8 @@ impl Engine {
         let known = self.store.shared.scripts.of(database.0);
         let libraries = known.into_iter().flat_map(|known| known.libraries().iter());
         let libraries = libraries.map(|(_, library)| library.program.text().to_vec()).collect();
-        let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
+        let walk = Walk::of_database(&self.store, database.0);
+        let is_begun = self.store.shared.walks.begin(number, walk);
         let rdb_version = self.rdb_version(database);
         let catalog = self.store.shared.catalogs.encoded(database.0).to_vec();
         is_begun.then_some(ExportHandle {
@@ -176,7 +202,8 @@ impl Engine {
     /// Begins to export the current keys of a database, including those in slots that this shard does not serve.
     /// `number` is as for [`Engine::begin_copy`]; returns `None` if it is in use.
     pub fn begin_export(&mut self, database: DatabaseId, number: u64) -> Option<ExportHandle> {
-        let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
+        let walk = Walk::of_database(&self.store, database.0);
+        let is_begun = self.store.shared.walks.begin(number, walk);
         is_begun.then_some(ExportHandle {
             number,
             timeline: 0,
@@ -207,7 +234,8 @@ impl Engine {
             expired_ms: self.time_ms,
             ..self.position(DatabaseId::DEFAULT)
         };
-        let is_begun = self.store.shared.walks.begin(number, Walk::of_keys(slots));
+        let walk = Walk::of_keys(&self.store, slots);
+        let is_begun = self.store.shared.walks.begin(number, walk);
         is_begun.then(|| (copying, Digest::begin(&self.store, &self.sessions, self.time_ms, detail)))
     }
 
@@ -232,11 +260,27 @@ impl Engine {
             chunk,
             large: walk.take_large(),
             export: None,
+            reading: walk.reading().filter(|_| walk.has_ended()).map(|reading| (reading, budget.max(1))),
         }))
     }
 
-    /// Ends an export and releases its state, whether or not it is complete.
-    pub fn end_copy(&mut self, number: u64) {
-        self.store.shared.walks.end(number);
+    /// Ends an export, whether or not it is complete. Dropping the result may delete files.
+    pub fn end_copy(&mut self, number: u64) -> LazyFree {
+        let mut ended = LazyFree::default();
+        if let Some(walk) = self.store.shared.walks.end(number) {
+            ended.add_other(walk);
+        }
+        ended
+    }
+
+    /// Ends the exports and digests that keep replaced files of the tree on disk. Dropping the result deletes those.
+    pub fn end_readings(&mut self) -> LazyFree {
+        let mut ended = LazyFree::default();
+        if let Some(view) = self.store.view().cloned() {
+            for walk in self.store.shared.walks.end_readings(&view) {
+                ended.add_other(walk);
+            }
+        }
+        ended
     }
 }

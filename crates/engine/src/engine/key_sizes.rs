@@ -7,6 +7,7 @@ use super::Engine;
 use crate::{
     keyspace::{KeyLocation, MovingBytes, StoredKey},
     local::Local,
+    spill::StoredSizes,
 };
 
 /// Longer keys are not reported.
@@ -62,8 +63,25 @@ impl Engine {
         (found, None)
     }
 
-    /// The current size of a key that was found earlier; `None` if it is gone, cold or smaller than `bytes_min`.
+    /// The large keys that the last checkpoint has left in the tree; `None` without one. Visits all databases.
+    pub fn stored_sizes(&self) -> Option<StoredSizes> {
+        StoredSizes::of(&self.store)
+    }
+
+    /// Whether only the tree can tell the size of a key that was found earlier.
+    pub fn is_cold(&self, known: &KeySize) -> bool {
+        let place = self.store.shared.placing.of(&known.key);
+        let database =
+            self.store.databases.get(&known.database.0).filter(|one| !one.ownership.lacks(place.slot));
+        let keyspace = database.and_then(|database| database.keyspace(known.db_index));
+        keyspace.is_some_and(|keyspace| keyspace.may_be_cold(Local::of(&self.store), place))
+    }
+
+    /// The current size of a key that was found earlier; `None` if it is gone or smaller than `bytes_min`. A cold one keeps its size.
     pub fn resized(&self, known: &KeySize, bytes_min: usize) -> Option<KeySize> {
+        if self.is_cold(known) {
+            return (known.key.len() <= KEY_BYTES_MAX).then(|| known.clone());
+        }
         let id = known.database.0;
         let place = self.store.shared.placing.of(&known.key);
         let keyspace = self.store.databases.get(&id)?.keyspace(known.db_index)?;

@@ -32,6 +32,8 @@ pub struct ReadOutcome {
     pub is_closed: bool,
     /// Whether a command or a script has run into a limit, on a shard that has keys of other databases.
     pub was_refused_beside_others: bool,
+    /// For reads that may be deferred: whether the replica has a tree, and keys of other databases.
+    pub shares_tree: bool,
 }
 
 /// The budget of a batch of reads.
@@ -214,6 +216,7 @@ impl Engine {
             killed: reader.was_killed(),
             is_closed: fence.is_closed(),
             was_refused_beside_others: meter.has_refused() && self.has_neighbours(DatabaseId(id)),
+            shares_tree: mode.may_defer && self.is_spilled() && self.has_neighbours(DatabaseId(id)),
         })
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     lazy_free::LazyFree,
     local::Local,
     snapshot::Walk,
-    spill::{self, Checkpoint, CheckpointChunk, Commit, Fetch, FetchedRows, View},
+    spill::{self, Checkpoint, CheckpointChunk, Commit, Fetch, FetchedRows, Overflow, View},
 };
 
 impl Engine {
@@ -41,6 +41,25 @@ impl Engine {
         self.store.view().map_or(0, |view| view.reads(None))
     }
 
+    /// How many rows the commands of each database have read under the engine's lock since the last call.
+    pub fn take_unforeseen_reads(&self) -> impl Iterator<Item = (DatabaseId, u32)> + use<> {
+        let reads = self.store.view().map(View::take_unforeseen).unwrap_or_default();
+        reads.into_iter().map(|(id, count)| (DatabaseId(id), count))
+    }
+
+    /// Like [`Builder::limit_opened`](crate::entry::Builder::limit_opened), for the reads until the next entry.
+    pub fn limit_opened(&mut self, bytes: Option<usize>) {
+        self.store.shared.opened_max = bytes;
+    }
+
+    /// Moves the keys into a scratch tree if they exceed the memory that `overflow` allows. Not for a replica.
+    ///
+    /// # Errors
+    /// If that tree fails. The engine must then be discarded.
+    pub fn overflow_into(&mut self, overflow: &mut Overflow) -> io::Result<()> {
+        overflow.relieve(&mut self.store)
+    }
+
     /// Sets how the next calls of [`Engine::trim_cache`] choose. Without it, all keys may leave, and any database may return.
     pub fn set_cache_terms(&mut self, terms: CacheTerms) {
         self.store.set_cache_terms(terms);
@@ -68,6 +87,11 @@ impl Engine {
     /// The rows that the declared keys of these commands may need; `None` if there are none.
     pub fn plan_fetch(&self, database: DatabaseId, commands: &[u8]) -> Option<Fetch> {
         Fetch::plan(&self.store, [(database, commands)].into_iter(), None)
+    }
+
+    /// Like [`Engine::plan_fetch`], for the documents of a search.
+    pub fn plan_fetch_of_documents(&self, database: DatabaseId, keys: &[&[u8]]) -> Option<Fetch> {
+        Fetch::of_keys(&self.store, database, keys)
     }
 
     /// Like [`Engine::plan_fetch`], for the commands of an entry and the keys that it will reclaim.

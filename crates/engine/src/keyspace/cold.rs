@@ -19,7 +19,7 @@ use crate::{
     budget::tally,
     lazy_free::LazyFree,
     local::{Footprint, Local},
-    spill::{Loan, View},
+    spill::{FoundRow, Loan, View},
 };
 
 /// The bytes of tables that a spilled key counts with.
@@ -94,24 +94,23 @@ impl ColdKeys {
         })
     }
 
-    /// The cold locations of a slot from a hash on, with their keys. `table` is that slot's.
-    fn locations_from<'a>(
+    /// The rows of the cold locations of a slot from a hash on. `table` is that slot's.
+    pub(super) fn rows_from<'a>(
         &'a self,
         from: KeyLocation,
         table: Option<&'a Table>,
-    ) -> impl Iterator<Item = (KeyLocation, Loan)> {
-        self.view.load_from(self.space, from, move |place| {
-            table.is_none_or(|table| table.first_with(place.hash).is_none()) && !self.is_dirty(place)
+    ) -> impl Iterator<Item = FoundRow<'a>> {
+        self.view.note_unforeseen(self.database);
+        self.view.rows_from(self.space, from).filter(move |row| {
+            table.is_none_or(|table| table.first_with(row.place().hash).is_none())
+                && !self.is_dirty(row.place())
         })
     }
 
-    /// The cold keys of a slot from a hash on.
-    pub(super) fn records_from<'a>(
-        &'a self,
-        from: KeyLocation,
-        table: Option<&'a Table>,
-    ) -> impl Iterator<Item = StoredKey> {
-        self.locations_from(from, table).flat_map(|(_, loan)| loan.records)
+    /// Reads a location under the engine's lock.
+    fn load_unforeseen(&self, place: KeyLocation) -> Loan {
+        self.view.note_unforeseen(self.database);
+        self.view.load(self.space, place)
     }
 }
 
@@ -135,7 +134,7 @@ impl Keyspace {
     #[inline(never)]
     fn borrow(&self, place: KeyLocation) -> &[StoredKey] {
         let Some(cold) = self.cold_at(place) else { return &[] };
-        &cold.loan(place, || cold.view.load(cold.space, place)).records
+        &cold.loan(place, || cold.load_unforeseen(place)).records
     }
 
     /// Looks at a key, even an expired one. Unlike [`Keyspace::get`], this keeps no cold value in memory.
@@ -147,9 +146,17 @@ impl Keyspace {
     ) -> Option<R> {
         match self.cold_at(place) {
             Some(cold) if cold.loans.cell(place).get().is_none() => {
-                cold.view.load(cold.space, place).records.iter().find(|record| record.key() == key).map(look)
+                cold.load_unforeseen(place).records.iter().find(|record| record.key() == key).map(look)
             }
             _ => self.get(place, key).map(look),
+        }
+    }
+
+    /// Looks at all keys at a location, and keeps no cold value in memory.
+    pub(crate) fn visit(&self, place: KeyLocation, look: impl FnMut(&StoredKey)) {
+        match self.cold_at(place) {
+            Some(cold) => cold.view.load(cold.space, place).records.iter().for_each(look),
+            None => self.in_table(place).for_each(look),
         }
     }
 
@@ -158,9 +165,26 @@ impl Keyspace {
         self.glance(place, key, dues)
     }
 
+    /// Whether only the tree knows the keys at a location.
+    pub(crate) fn may_be_cold(&self, _: Local, place: KeyLocation) -> bool {
+        self.cold_at(place).is_some()
+    }
+
     /// The number of its space, if a lookup at this location would read the tree.
     pub(crate) fn space_to_fetch(&self, _: Local, place: KeyLocation) -> Option<u64> {
         self.cold_at(place).filter(|cold| cold.loans.cell(place).get().is_none()).map(|cold| cold.space)
+    }
+
+    /// The slots from `first` on that have keys, each with the number of the space if any is cold, and the number of all.
+    pub(crate) fn slots_to_fetch(
+        &self,
+        _: Local,
+        first: Slot,
+    ) -> impl Iterator<Item = (Option<u64>, Slot, usize)> {
+        self.slots_from(first).map(|keys| {
+            let cold = self.cold.as_ref().filter(|cold| cold.counts.contains_key(&keys.slot));
+            (cold.map(|cold| cold.space), keys.slot, keys.len())
+        })
     }
 
     /// Takes a row that was read without the engine, unless it may be outdated.
@@ -199,7 +223,8 @@ impl Keyspace {
         let cold = self.cold.as_deref()?;
         let slot = *cold.counts.keys().next()?;
         let from = KeyLocation { slot, hash: if slot == from.slot { from.hash } else { 0 } };
-        let loans: Vec<_> = cold.locations_from(from, self.table(slot)).take(count).collect();
+        let loans: Vec<_> =
+            cold.rows_from(from, self.table(slot)).take(count).map(|row| (row.place(), row.load())).collect();
         if loans.is_empty() && from.hash == 0 {
             cold.view.lacks_rows();
         }

@@ -2,14 +2,19 @@
 //!
 //! It merges the tables with the tree, brings no key into the cache, and charges every key alike, wherever it lies.
 
-use std::{borrow::Cow, ops::Deref};
+use std::{borrow::Cow, cell::OnceCell, ops::Deref};
 
 use meridian_topology::Slot;
+use smallvec::SmallVec;
 
-use super::{KeyLocation, Keyspace, StoredKey, Table, cold::ColdKeys, table::charge_visit};
-use crate::local::Local;
+use super::{Dues, KeyLocation, Keyspace, StoredKey, Table, cold::ColdKeys, dues, table::charge_visit};
+use crate::{
+    local::Local,
+    spill::{FoundRow, Outline},
+    value,
+};
 
-/// A key that the cursor has reached.
+/// A key that the cursor has reached. Its own methods read no large value from the tree; those of [`StoredKey`] do.
 #[derive(Debug)]
 pub(crate) struct Visited<'a>(Origin<'a>);
 
@@ -17,6 +22,15 @@ pub(crate) struct Visited<'a>(Origin<'a>);
 enum Origin<'a> {
     Table(&'a StoredKey),
     Tree(StoredKey),
+    Pieces(Box<Unread<'a>>),
+}
+
+/// A key whose large value is read when it is needed.
+#[derive(Debug)]
+struct Unread<'a> {
+    outline: Outline,
+    row: FoundRow<'a>,
+    record: OnceCell<StoredKey>,
 }
 
 impl Deref for Visited<'_> {
@@ -27,16 +41,51 @@ impl Deref for Visited<'_> {
         match &self.0 {
             Origin::Table(record) => record,
             Origin::Tree(record) => record,
+            Origin::Pieces(unread) => unread.record.get_or_init(|| unread.row.load().records.remove(0)),
         }
     }
 }
 
 impl<'a> Visited<'a> {
+    fn of(row: FoundRow<'a>) -> SmallVec<Visited<'a>, 1> {
+        if let Some(outline) = row.outline() {
+            return SmallVec::from([Visited(Origin::Pieces(Box::new(Unread {
+                outline,
+                row,
+                record: OnceCell::new(),
+            })))]);
+        }
+        row.load().records.into_iter().map(|record| Visited(Origin::Tree(record))).collect()
+    }
+
+    #[inline]
+    pub(crate) fn hash(&self) -> u32 {
+        if let Origin::Pieces(unread) = &self.0 { unread.row.place().hash } else { self.deref().hash() }
+    }
+
+    #[inline]
+    pub(crate) fn key(&self) -> &[u8] {
+        if let Origin::Pieces(unread) = &self.0 { &unread.outline.name } else { self.deref().key() }
+    }
+
+    #[inline]
+    pub(crate) fn dues(&self) -> Dues {
+        if let Origin::Pieces(unread) = &self.0 { unread.outline.dues } else { dues(self) }
+    }
+
+    /// The name that `TYPE` reports.
+    pub(crate) fn type_name(&self) -> &'static str {
+        let known =
+            if let Origin::Pieces(unread) = &self.0 { value::type_name(unread.outline.kind) } else { None };
+        known.unwrap_or_else(|| self.value().type_name())
+    }
+
     /// Keeps only the name, because the value may be large.
     pub(crate) fn into_name(self) -> KeyName<'a> {
         KeyName(match self.0 {
             Origin::Table(record) => Cow::Borrowed(record.key()),
             Origin::Tree(record) => Cow::Owned(record.key().to_vec()),
+            Origin::Pieces(unread) => Cow::Owned(unread.outline.name),
         })
     }
 }
@@ -77,17 +126,15 @@ impl<'a> SlotKeys<'a> {
     pub(crate) fn iter_from(self, hash: u32) -> impl Iterator<Item = Visited<'a>> {
         let SlotKeys { slot, table, cold } = self;
         let mut resident = table.into_iter().flat_map(move |table| table.records_from(hash)).peekable();
-        let mut cold =
-            cold.map(|(cold, _)| Box::new(cold.records_from(KeyLocation { slot, hash }, table).peekable()));
+        let rows = cold.map(|(cold, _)| cold.rows_from(KeyLocation { slot, hash }, table));
+        let mut cold = rows.map(|rows| Box::new(rows.flat_map(Visited::of).peekable()));
         std::iter::from_fn(move || {
             let from_tree = cold.as_mut().and_then(|cold| {
                 cold.next_if(|record| resident.peek().is_none_or(|next| record.hash() < next.hash()))
             });
-            let visited = Visited(match from_tree {
-                Some(record) => Origin::Tree(record),
-                None => Origin::Table(resident.next()?),
-            });
-            charge_visit(&visited);
+            let visited =
+                from_tree.or_else(|| resident.next().map(|record| Visited(Origin::Table(record))))?;
+            charge_visit(visited.key());
             Some(visited)
         })
     }

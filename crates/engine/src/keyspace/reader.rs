@@ -279,6 +279,13 @@ impl<'a> Reader<'a> {
         self.slots_from(Slot::default()).flat_map(SlotKeys::iter)
     }
 
+    /// Like [`Reader::is_visible`]. It looks at the value only if the key or a part of it is due.
+    #[inline]
+    pub(crate) fn shows(&self, record: &Visited<'_>) -> bool {
+        let latest_ms = self.now_ms.max(self.entry_ms);
+        record.dues().into_iter().flatten().all(|at_ms| at_ms > latest_ms) || self.is_visible(record)
+    }
+
     /// Whether a record was unexpired at the last entry. If it, or a part of it, has expired since, this flags the
     /// read as needing a tick.
     pub(crate) fn is_visible(&self, record: &StoredKey) -> bool {
@@ -548,11 +555,11 @@ impl<'a> Reader<'a> {
             let rank = self.random.below(keyspace.keys() as u64) as usize;
             let (slot, rank) = keyspace.slot_of_rank(rank)?;
             let record = self.draw(keyspace.slot(slot), rank)?;
-            if !have_slot(&invisible, slot) && self.is_visible(&record) {
+            if !have_slot(&invisible, slot) && self.shows(&record) {
                 return Some(record.into_name());
             }
         }
-        self.all_keys().find(|record| self.is_visible(record)).map(Visited::into_name)
+        self.all_keys().find(|record| self.shows(record)).map(Visited::into_name)
     }
 
     fn draw(&self, keys: SlotKeys<'a>, rank: usize) -> Option<Visited<'a>> {

@@ -36,7 +36,7 @@ impl Store {
     pub(crate) fn reclaim(&mut self, now_ms: u64, budget: usize) {
         let mut left = budget;
         // A cold key is loaded to be reclaimed.
-        let mut bytes_left = CommandLimits::opened_max(&self.shared.settings);
+        let mut bytes_left = CommandLimits::opened_max(&self.shared.settings, self.shared.opened_max);
         for kind in [KEYS, PARTS] {
             while left > 0 {
                 let is_held = |due: &Due| self.holds(due);

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use meridian_topology::{RowKey, RowRange};
+use meridian_topology::{RowKey, RowRange, SlotRange};
 
 use super::{
     Database, KeyLocation, Keyspace, Store, StoredKey,
@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     local::{Footprint, Local},
+    snapshot::ReadSpace,
     spill::{SpaceHead, View, row},
 };
 
@@ -172,6 +173,28 @@ impl Store {
             }
         }
         self.count_cache();
+    }
+
+    /// The numbered databases that the view has, of `only` or else of all databases, for a reading of these slots.
+    pub(crate) fn spaces_to_read(
+        &self,
+        only: Option<u32>,
+        slots: SlotRange,
+    ) -> BTreeMap<(u32, u8), ReadSpace> {
+        let places =
+            KeyLocation { slot: slots.first, hash: 0 }..=KeyLocation { slot: slots.last, hash: u32::MAX };
+        let databases = self.databases.range(only.map_or(0..=u32::MAX, |id| id..=id));
+        let mut spaces = BTreeMap::new();
+        for (id, database) in databases.filter(|_| self.is_spilled()) {
+            for (db_index, keyspace) in database.keyspaces() {
+                if let Some(cold) = keyspace.cold.as_ref().filter(|cold| !cold.is_new) {
+                    let dirty = cold.dirty.range(places.clone()).chain(cold.sealed.range(places.clone()));
+                    let dirty = Arc::new(dirty.copied().collect());
+                    spaces.insert((*id, db_index), ReadSpace { space: cold.space, dirty });
+                }
+            }
+        }
+        spaces
     }
 
     /// The spaces that hold keys, each with its database and its counted and its stored bytes.

@@ -240,7 +240,7 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
     /// The keys whose hash is at least `hash`, in order. Each is charged as it is visited.
     pub(crate) fn iter_from(&self, hash: u32) -> impl Iterator<Item = (u32, &StoredKey)> {
         self.records_from(hash).map(|record| {
-            charge_visit(record);
+            charge_visit(record.key());
             (record.hash(), record)
         })
     }
@@ -276,8 +276,8 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
 
 /// Charges the visit of a key in a walk.
 #[inline]
-pub(super) fn charge_visit(record: &StoredKey) {
-    tally::charge(3 + tally::copying(record.key().len()));
+pub(super) fn charge_visit(key: &[u8]) {
+    tally::charge(3 + tally::copying(key.len()));
 }
 
 #[cfg(test)]

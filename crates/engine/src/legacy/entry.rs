@@ -7,8 +7,15 @@ use crate::entry::{CorruptEntry, Entry, HEADER_BYTES, Header, format_byte};
 
 /// Parses what follows the time and the seed, in a format without claims.
 pub(crate) fn parse_rest(format: Format, header: Header, rest: &[u8]) -> Result<Entry<'_>, CorruptEntry> {
-    let mut entry =
-        Entry { format, header, admitted: u64::MAX, real_time: None, claims: None, sections: rest };
+    let mut entry = Entry {
+        format,
+        header,
+        admitted: u64::MAX,
+        real_time: None,
+        opened_max: None,
+        claims: None,
+        sections: rest,
+    };
     if format.has(Feature::Budgets) {
         let (admitted, sections) = rest.split_first_chunk().ok_or(CorruptEntry::Malformed)?;
         entry.admitted = u64::from_le_bytes(*admitted);

@@ -42,7 +42,7 @@ impl LargeKeyExport {
             return None;
         }
         let mut head = vec![opcode::DATABASE];
-        put_length(&mut head, record.db_index().into());
+        put_length(&mut head, record.db_index.into());
         if let Some(at_ms) = record.expiry {
             head.push(opcode::EXPIRY_MS);
             head.extend(time.real_time.to_real(at_ms).to_le_bytes());

@@ -27,12 +27,20 @@ pub(crate) fn encode_record_head(buffer: &mut Vec<u8>, kind: u8, key: &[u8], exp
     }
 }
 
-/// Reads one record.
-pub(crate) fn decode_record(input: &mut Input<'_>) -> Result<StoredKey, CorruptSnapshot> {
+/// Reads the kind, the key and the expiry of a record.
+#[inline]
+pub(crate) fn decode_record_head<'a>(
+    input: &mut Input<'a>,
+) -> Result<(u8, &'a [u8], Option<u64>), CorruptSnapshot> {
     let kind = input.byte()?;
     let has_expiry = input.byte()? != 0;
     let key = input.bytes()?;
-    let expiry = if has_expiry { Some(input.u64()?) } else { None };
+    Ok((kind, key, if has_expiry { Some(input.u64()?) } else { None }))
+}
+
+/// Reads one record.
+pub(crate) fn decode_record(input: &mut Input<'_>) -> Result<StoredKey, CorruptSnapshot> {
+    let (kind, key, expiry) = decode_record_head(input)?;
     if kind == STRING_KIND {
         let form = StringForm::of(input.byte()?);
         return Ok(StoredKey::string(key, input.bytes()?, form, expiry));

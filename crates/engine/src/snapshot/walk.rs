@@ -7,11 +7,11 @@
 //! of copied, and written in pieces. The result is exactly the state at the start of the walk.
 //!
 //! The walk of a checkpoint visits only the sealed locations of spilled numbered databases, and hands their keys to the tree
-//! instead of the file. Every other walk reads cold keys through the cursor.
+//! instead of the file. That of an export visits their dirty locations, and leaves the others to a [`Reading`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
+    sync::{Arc, Mutex, Weak},
 };
 
 use meridian_topology::{SLOT_COUNT, Slot, SlotRange, all_slots};
@@ -20,15 +20,15 @@ use meridian_topology::{DatabaseId, OwnedBytes};
 
 use super::{
     ARCHIVE, CATALOGS, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH,
-    LINEAGE, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, TRANSACTIONS, VERSION, WAITER_RETRIES,
-    codec, put_bytes,
+    LINEAGE, LargeRecord, MAGIC, OWN_SETTINGS, PIECE, Reading, SCRIPTS, SlotRecords, THROTTLE, TRANSACTIONS,
+    VERSION, WAITER_RETRIES, codec, put_bytes, records::Extent,
 };
 use crate::{
     idempotency::RecordsSnapshot,
     keyspace::{DB_COUNT, Database, KeyLocation, Keyspace, Store, StoreContext},
     local::Local,
     session::Sessions,
-    spill::ChangedKeys,
+    spill::{ChangedKeys, View},
     value::{Cursor, Frozen},
 };
 
@@ -74,27 +74,12 @@ pub(crate) struct Walk {
     changed: Option<ChangedKeys>,
     /// Whether the keys that are not spilled are left out.
     is_of_tree: bool,
+    /// In an export, the only locations to write of each numbered database whose other keys `reading` has.
+    listed: BTreeMap<(u32, u8), Arc<BTreeSet<KeyLocation>>>,
+    /// Its reader has only a weak reference, so the end of the walk releases the view.
+    reading: Option<(View, Arc<Mutex<Reading>>)>,
     /// See [`Walk::is_over_limit`].
     pub(crate) retained_bytes_max: usize,
-}
-
-/// A record with a large value, as it was at the start of the walk.
-#[derive(Debug)]
-pub(crate) struct LargeRecord {
-    at: Spot,
-    pub(crate) key: Box<[u8]>,
-    pub(crate) expiry: Option<u64>,
-    pub(crate) value: Frozen,
-}
-
-impl LargeRecord {
-    pub(crate) fn database(&self) -> u32 {
-        self.at.database
-    }
-
-    pub(crate) fn db_index(&self) -> u8 {
-        self.at.db_index
-    }
 }
 
 /// Maximum bytes to reserve for a chunk before it is filled.
@@ -250,13 +235,32 @@ impl Walk {
     }
 
     /// Starts an export of one database's keys. Its large records must be [taken](Walk::take_large) separately.
-    pub(crate) fn of_database(database: u32) -> Walk {
-        Walk { only: Some(database), is_copy: true, ..Walk::from(Spot::beginning(database, 0)) }.in_pieces()
+    pub(crate) fn of_database(store: &Store, database: u32) -> Walk {
+        Walk { only: Some(database), ..Walk::from(Spot::beginning(database, 0)) }.into_export(store)
     }
 
     /// Starts an export of the keys of all databases. Its large records must be taken separately too.
-    pub(crate) fn of_keys(slots: SlotRange) -> Walk {
-        Walk { slots, is_copy: true, ..Walk::from(Spot::beginning(0, 0)) }.in_pieces()
+    pub(crate) fn of_keys(store: &Store, slots: SlotRange) -> Walk {
+        Walk { slots, ..Walk::from(Spot::beginning(0, 0)) }.into_export(store)
+    }
+
+    fn into_export(self, store: &Store) -> Walk {
+        let spaces = store.spaces_to_read(self.only, self.slots);
+        let listed = spaces.iter().map(|(id, space)| (*id, Arc::clone(&space.dirty))).collect();
+        let view = store.view().filter(|_| !spaces.is_empty());
+        let reading = view
+            .map(|view| (view.clone(), Arc::new(Mutex::new(Reading::new(view.clone(), self.slots, spaces)))));
+        Walk { is_copy: true, listed, reading, ..self }.in_pieces()
+    }
+
+    /// The keys of an export that its chunks omit, because they are in a view.
+    pub(crate) fn reading(&self) -> Option<Weak<Mutex<Reading>>> {
+        self.reading.as_ref().map(|(_, reading)| Arc::downgrade(reading))
+    }
+
+    /// Whether it holds another view than this one.
+    pub(super) fn holds_other_view(&self, current: &View) -> bool {
+        self.reading.as_ref().is_some_and(|(view, _)| !view.is(current))
     }
 
     fn from(position: Spot) -> Walk {
@@ -281,6 +285,8 @@ impl Walk {
             written: Vec::new(),
             changed: None,
             is_of_tree: false,
+            listed: BTreeMap::new(),
+            reading: None,
             retained_bytes_max: usize::MAX,
         }
     }
@@ -307,6 +313,7 @@ impl Walk {
         let spot = Spot { database, db_index, slot: place.slot.number(), hash: place.hash };
         if self.position.is_none_or(|position| spot < position)
             || self.replaced.contains(&spot.keyspace())
+            || self.listed.get(&spot.keyspace()).is_some_and(|listed| !listed.contains(&place))
             || !self.ahead.insert(spot)
         {
             return;
@@ -317,8 +324,8 @@ impl Walk {
                 changed.push(space, place, record);
             }
         } else if equal.peek().is_some() {
-            let mut run = SlotRecords::begin(&mut self.ready, spot);
-            equal.for_each(|record| run.push(record, &mut self.large));
+            let mut run = SlotRecords::in_slot(&mut self.ready, database, db_index, place.slot);
+            equal.for_each(|record| run.push(record, self.large.as_mut()));
             let written = run.end();
             self.note(database, written, self.ready.len());
         }
@@ -425,13 +432,14 @@ impl Walk {
             return false;
         }
         let Some(large) = self.large.as_mut() else { return false };
-        let Some(LargeRecord { at, key, expiry, value }) = large.front() else { return false };
+        let Some(LargeRecord { database, db_index, slot, key, expiry, value }) = large.front() else {
+            return false;
+        };
         let mut piece = Vec::new();
-        let database = at.database;
+        let database = *database;
         if self.cursor.is_none() {
-            let mut run = SlotRecords::begin(&mut piece, *at);
-            codec::encode_record_head(run.buffer, value.kind, key, *expiry);
-            run.count = 1;
+            let mut run = SlotRecords::in_slot(&mut piece, database, *db_index, *slot);
+            run.push_head(value.kind, key, *expiry);
             run.end();
         }
         self.cursor = value.encode(self.cursor.unwrap_or_default(), &mut piece);
@@ -489,6 +497,8 @@ impl Walk {
             walk_sealed(changed, space, keyspace, at, &self.ahead, budget)
         } else if self.is_of_tree {
             None
+        } else if let Some(listed) = self.listed.get(&at.keyspace()) {
+            walk_listed(chunk, keyspace, listed, at, &self.ahead, &mut self.large, budget)
         } else {
             walk_run(chunk, keyspace, self.slots, at, &self.ahead, &mut self.large, budget)
         }
@@ -526,22 +536,49 @@ fn walk_run(
     }
     let end = Spot { slot: slot.number() + 1, hash: 0, ..*at };
     let mut written = ahead.range(*at..end).map(|spot| spot.hash).peekable();
-    let mut run = SlotRecords::begin(chunk, *at);
+    let mut run = SlotRecords::in_slot(chunk, at.database, at.db_index, slot);
     let mut last = None;
     let mut next = end;
     for record in keys.iter_from(at.hash) {
         let hash = record.hash();
-        if run.buffer.len() >= budget && last.is_some_and(|last| last != hash) {
+        if run.buffer_bytes() >= budget && last.is_some_and(|last| last != hash) {
             next = Spot { hash, ..*at };
             break;
         }
         last = Some(hash);
         while written.next_if(|written| *written < hash).is_some() {}
         if written.peek() != Some(&hash) {
-            run.push(&record, large);
+            run.push(&record, large.as_mut());
         }
     }
     *at = next;
+    Some(run.end())
+}
+
+/// Like [`walk_run`], for the `listed` locations alone.
+fn walk_listed(
+    chunk: &mut Vec<u8>,
+    keyspace: &Keyspace,
+    listed: &BTreeSet<KeyLocation>,
+    at: &mut Spot,
+    ahead: &BTreeSet<Spot>,
+    large: &mut Option<VecDeque<LargeRecord>>,
+    budget: usize,
+) -> Option<Extent> {
+    let mut places = listed.range(at.place()?..).peekable();
+    let slot = places.peek()?.slot;
+    let keyspace_at = *at;
+    let spot = |place: &KeyLocation| Spot { slot: place.slot.number(), hash: place.hash, ..keyspace_at };
+    let mut run = SlotRecords::in_slot(chunk, at.database, at.db_index, slot);
+    while let Some(place) = places.next_if(|place| place.slot == slot) {
+        if !ahead.contains(&spot(place)) {
+            keyspace.visit(*place, |record| run.push(record, large.as_mut()));
+        }
+        if run.buffer_bytes() >= budget {
+            break;
+        }
+    }
+    *at = places.next().map_or(Spot { slot: SLOT_COUNT, hash: 0, ..*at }, spot);
     Some(run.end())
 }
 
@@ -569,69 +606,4 @@ fn walk_sealed(
     }
     *at = next;
     Some(Extent { keys: 0, bytes: 0 })
-}
-
-/// Builds a run of one slot's records: `RECORDS | database u32 | db_index u8 | slot u16 | count u32 | records`.
-pub(crate) struct SlotRecords<'a> {
-    buffer: &'a mut Vec<u8>,
-    start: usize,
-    count_at: usize,
-    count: u32,
-    at: Spot,
-}
-
-impl<'a> SlotRecords<'a> {
-    fn begin(buffer: &'a mut Vec<u8>, at: Spot) -> SlotRecords<'a> {
-        let start = buffer.len();
-        buffer.push(RECORDS);
-        buffer.extend_from_slice(&at.database.to_le_bytes());
-        buffer.push(at.db_index);
-        buffer.extend_from_slice(&at.slot.to_le_bytes());
-        let count_at = buffer.len();
-        buffer.extend_from_slice(&[0; 4]);
-        SlotRecords { buffer, start, count_at, count: 0, at }
-    }
-
-    /// Begins a run in a slot.
-    pub(crate) fn in_slot(
-        buffer: &'a mut Vec<u8>,
-        database: u32,
-        db_index: u8,
-        slot: Slot,
-    ) -> SlotRecords<'a> {
-        SlotRecords::begin(buffer, Spot { database, db_index, slot: slot.number(), hash: 0 })
-    }
-
-    /// Adds records that are encoded already. Returns the bytes of the buffer.
-    pub(crate) fn push_encoded(&mut self, count: usize, records: &[u8]) -> usize {
-        self.buffer.extend_from_slice(records);
-        self.count += count as u32;
-        self.buffer.len()
-    }
-
-    fn push(&mut self, record: &crate::keyspace::StoredKey, large: &mut Option<VecDeque<LargeRecord>>) {
-        if let Some(large) = large
-            && let Some(value) = Frozen::of(record)
-        {
-            return large.push_back(LargeRecord {
-                at: self.at,
-                key: record.key().into(),
-                expiry: record.expiry(),
-                value,
-            });
-        }
-        codec::encode_record(self.buffer, record);
-        self.count += 1;
-    }
-
-    pub(crate) fn end(self) -> Extent {
-        self.buffer[self.count_at..self.count_at + 4].copy_from_slice(&self.count.to_le_bytes());
-        Extent { keys: u64::from(self.count), bytes: (self.buffer.len() - self.start) as u64 }
-    }
-}
-
-/// The numbers of keys and bytes written.
-pub(crate) struct Extent {
-    pub(crate) keys: u64,
-    bytes: u64,
 }

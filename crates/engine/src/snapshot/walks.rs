@@ -6,6 +6,7 @@ use super::Walk;
 use crate::{
     budget::tally,
     keyspace::{KeyLocation, Keyspace},
+    spill::View,
 };
 
 /// The number that identifies the snapshot of the whole shard.
@@ -56,6 +57,14 @@ impl Walks {
     /// Ends a walk, whether or not it is complete.
     pub(crate) fn end(&mut self, number: u64) -> Option<Walk> {
         self.in_flight.remove(&number)
+    }
+
+    /// Ends the exports that hold an older view of the tree than `current`.
+    pub(crate) fn end_readings(&mut self, current: &View) -> Vec<Walk> {
+        self.in_flight
+            .extract_if(.., |_, walk| walk.holds_other_view(current))
+            .map(|(_, walk)| walk)
+            .collect()
     }
 
     /// Lets every walk copy the keys at a location. Must be called before they change, with their numbered database. Ends the

@@ -12,7 +12,10 @@ use fastcdc::v2020::{FastCDC, Normalization};
 use meridian_topology::{OwnedBytes, RowChange, RowKey, Rows};
 use siphasher::sip128::SipHasher13;
 
-use super::row::{self, Counts, KeyRow, RecordHead, RecordHeads, WHOLE_BYTES_MAX};
+use super::{
+    row::{self, Counts, KeyRow, RecordHead, RecordHeads, WHOLE_BYTES_MAX},
+    sizes::{self, LISTED_BYTES_MIN},
+};
 use crate::{
     keyspace::{ExpiryEntry, KeyLocation, SealedSpaces, Store, StoredKey, dues},
     local::Local,
@@ -80,6 +83,8 @@ pub struct CheckpointChunk {
 struct Location {
     heads: RecordHeads,
     records: Vec<u8>,
+    /// The value of its row of [`row::SIZES`]; empty without a large key.
+    sizes: Vec<u8>,
 }
 
 /// A checkpoint in progress. See [`Engine::begin_checkpoint`](crate::Engine::begin_checkpoint).
@@ -92,6 +97,7 @@ pub struct Checkpoint {
     changed: BTreeMap<(u64, KeyLocation), Location>,
     new: BTreeMap<(u64, KeyLocation), Location>,
     new_bytes: usize,
+    buffer: Vec<u8>,
     /// The change of each sealed space's stored bytes.
     grown: BTreeMap<u64, i64>,
 }
@@ -112,6 +118,7 @@ impl Checkpoint {
             changed: BTreeMap::new(),
             new: BTreeMap::new(),
             new_bytes: 0,
+            buffer: Vec::new(),
         })
     }
 
@@ -155,7 +162,15 @@ impl Checkpoint {
             let locations = if is_new { &mut self.new } else { &mut self.changed };
             let location = locations.entry((space, place)).or_default();
             location.heads.push(RecordHead { bytes: bytes as u64, used: record.used(), dues: dues(&record) });
-            encode_record(&mut location.records, &record);
+            // Growing by doubling would leave up to half of each buffer unused.
+            self.buffer.clear();
+            encode_record(&mut self.buffer, &record);
+            location.records.reserve_exact(self.buffer.len());
+            location.records.extend_from_slice(&self.buffer);
+            if bytes as u64 >= LISTED_BYTES_MIN {
+                sizes::encode(&mut location.sizes, &record, bytes as u64);
+                self.buffer = Vec::new();
+            }
             if is_new {
                 self.new_bytes += LOCATION_BYTES + location.records.len();
             }
@@ -202,7 +217,7 @@ impl Checkpoint {
         &mut self,
         space: u64,
         place: KeyLocation,
-        Location { heads, records }: &Location,
+        Location { heads, records, sizes }: &Location,
         counts: &mut BTreeMap<RowKey, Counts>,
         changes: &mut Vec<RowChange>,
     ) -> io::Result<()> {
@@ -217,6 +232,9 @@ impl Checkpoint {
         let body = if digests.is_empty() { records } else { &digests };
         let new = KeyRow { heads: heads.clone(), length: records.len() as u64, body };
         changes.push((key, (!heads.is_empty()).then(|| new.encode())));
+        if !sizes.is_empty() || old.heads.iter().any(|head| head.bytes >= LISTED_BYTES_MIN) {
+            changes.push((RowKey { kind: row::SIZES, ..key }, (!sizes.is_empty()).then(|| sizes.clone())));
+        }
         let [before, after] = [&old, &new].map(|row| expiry_keys(space, place, row));
         changes.extend(before.difference(&after).map(|key| (*key, None)));
         changes.extend(after.difference(&before).map(|key| (*key, Some(Vec::new()))));

@@ -1,50 +1,42 @@
 //! For tests: a tree in memory, and a cache over it that keeps no key.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    ops::Bound,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{collections::BTreeMap, io, ops::Bound, sync::Arc};
 
 use meridian_topology::{RowChange, RowIter, RowKey, RowRange, Rows};
 
-use crate::Engine;
+use crate::{Engine, budget::tally, value::shared_map::SharedMap};
 
-type Space = Arc<RwLock<BTreeMap<RowKey, Vec<u8>>>>;
+type Space = Arc<SharedMap<RowKey, Arc<[u8]>>>;
 
-/// A tree in memory; a clone is a view. Unlike a real one, a view shows later commits to the spaces that it has. An engine
-/// cannot tell, because those change only locations that it knows to be dirty.
+/// A tree in memory; a clone is a view.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryTree(BTreeMap<u64, Space>);
 
 impl MemoryTree {
     /// Changes rows, and returns the new view.
     pub fn commit(&mut self, rows: Vec<RowChange>) -> Arc<dyn Rows> {
-        for (key, value) in rows {
-            let mut space =
-                self.0.entry(key.space).or_default().write().unwrap_or_else(PoisonError::into_inner);
-            match value {
-                Some(value) => space.insert(key, value),
-                None => space.remove(&key),
-            };
-        }
+        tally::aside(|| {
+            for (key, value) in rows {
+                let space = Arc::make_mut(self.0.entry(key.space).or_default());
+                match value {
+                    Some(value) => space.insert(key, value.into()),
+                    None => space.remove(&key),
+                };
+            }
+        });
         Arc::new(self.clone())
     }
 
     /// The number of rows, and the bytes of their values.
     pub fn size(&self) -> (usize, usize) {
-        self.0.values().fold((0, 0), |(rows, bytes), space| {
-            let space = space.read().unwrap_or_else(PoisonError::into_inner);
-            (rows + space.len(), bytes + space.values().map(Vec::len).sum::<usize>())
-        })
+        let rows = self.0.values().flat_map(|space| space.iter());
+        rows.fold((0, 0), |(rows, bytes), (_, value)| (rows + 1, bytes + value.len()))
     }
 }
 
 impl Rows for MemoryTree {
     fn get(&self, key: &RowKey) -> io::Result<Option<Vec<u8>>> {
-        let space = self.0.get(&key.space).map(|space| space.read().unwrap_or_else(PoisonError::into_inner));
-        Ok(space.and_then(|space| space.get(key).cloned()))
+        Ok(self.0.get(&key.space).and_then(|space| space.get(key)).map(|value| value.to_vec()))
     }
 
     fn range(&self, first: &RowKey, range: RowRange) -> RowIter {
@@ -54,10 +46,9 @@ impl Rows for MemoryTree {
         let rows = spaces.into_iter().flat_map(move |space| {
             let mut from = Bound::Included(first);
             std::iter::from_fn(move || {
-                let space = space.read().unwrap_or_else(PoisonError::into_inner);
-                let (key, value) = space.range((from, Bound::Unbounded)).next()?;
+                let (key, value) = space.iter_from(from).next()?;
                 from = Bound::Excluded(*key);
-                Some((*key, value.clone()))
+                Some((*key, value.to_vec()))
             })
         });
         Box::new(rows.take_while(move |(key, _)| range.includes(&first, key)).map(Ok))

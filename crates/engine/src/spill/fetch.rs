@@ -1,18 +1,19 @@
 //! Reads the rows that commands are about to need without the engine, so that nobody waits for the disk under its lock.
 
-use meridian_command::wire::Records;
+use meridian_command::{EngineCommand, wire::Records};
 use meridian_topology::DatabaseId;
 
 use super::{Loan, View, unless_unreadable};
 use crate::{
-    keyspace::{Database, KeyLocation, Store},
+    family::generic::scan,
+    keyspace::{Database, KeyLocation, Keyspace, Store},
     local::Local,
 };
 
-/// A fetch ends after this many bytes of keys. The others are read when they are needed.
-const FETCHED_BYTES_MAX: usize = 16 << 20;
 /// Fewer rows are not worth a thread.
-const PART_ROWS_MIN: usize = 32;
+const PART_ROWS_MIN: usize = 8;
+/// A fetch reads at most this many rows ahead of a cursor. More would have left the caches when the cursor gets there.
+const ROWS_AHEAD_MAX: usize = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Wanted {
@@ -22,11 +23,21 @@ struct Wanted {
     db_index: u8,
 }
 
+/// The rows of one slot that a cursor is about to pass.
+#[derive(Clone, Copy, Debug)]
+struct Passed {
+    space: u64,
+    from: KeyLocation,
+    count: usize,
+}
+
 /// The locations that are to be read from one view. See [`Engine::plan_fetch`](crate::Engine::plan_fetch).
 #[derive(Debug)]
 pub struct Fetch {
     view: View,
     wanted: Vec<Wanted>,
+    /// A cursor admits no key, so these only enter the caches of the tree and of the system.
+    passed: Vec<Passed>,
 }
 
 /// The result of a [`Fetch`], for [`Engine::lend`](crate::Engine::lend).
@@ -35,6 +46,21 @@ pub struct FetchedRows {
     view: View,
     loans: Vec<(Wanted, Loan)>,
     has_skipped: bool,
+}
+
+/// Adds the slots with cold keys among the `count` keys from a location on.
+fn plan_scan(local: Local, keyspace: &Keyspace, from: KeyLocation, count: usize, passed: &mut Vec<Passed>) {
+    let mut left = count.min(ROWS_AHEAD_MAX) + 1;
+    for (space, slot, keys) in keyspace.slots_to_fetch(local, from.slot) {
+        let from = KeyLocation { slot, hash: if slot == from.slot { from.hash } else { 0 } };
+        passed.extend(space.map(|space| Passed { space, from, count: left }));
+        // Hashes are spread evenly.
+        let ahead = (keys as u64 * (u64::from(u32::MAX - from.hash) + 1)) >> u32::BITS;
+        left = left.saturating_sub(ahead as usize);
+        if left == 0 || passed.len() >= ROWS_AHEAD_MAX {
+            break;
+        }
+    }
 }
 
 impl Fetch {
@@ -46,6 +72,7 @@ impl Fetch {
     ) -> Option<Fetch> {
         let view = store.view()?;
         let mut wanted = Vec::new();
+        let mut passed = Vec::new();
         let mut want = |database: &Database, db_index: u8, place: KeyLocation| {
             let space =
                 database.keyspace(db_index).and_then(|keys| keys.space_to_fetch(Local::of(store), place));
@@ -63,6 +90,12 @@ impl Fetch {
                 for key in call.keys() {
                     want(key);
                 }
+                if call.head.command == EngineCommand::Scan
+                    && let Some(keyspace) = database.keyspace(call.head.db_index)
+                    && let Some((from, count)) = scan::extent(call.args())
+                {
+                    plan_scan(Local::of(store), keyspace, from, count, &mut passed);
+                }
             }
         }
         if let Some((now_ms, count)) = reclaimed {
@@ -76,26 +109,45 @@ impl Fetch {
         }
         wanted.sort_unstable();
         wanted.dedup();
-        (!wanted.is_empty()).then(|| Fetch { view: view.clone(), wanted })
+        (!wanted.is_empty() || !passed.is_empty()).then(|| Fetch { view: view.clone(), wanted, passed })
+    }
+
+    /// Like [`Fetch::plan`], for keys of the numbered database 0.
+    pub(crate) fn of_keys(store: &Store, DatabaseId(database): DatabaseId, keys: &[&[u8]]) -> Option<Fetch> {
+        let (view, keyspace) = (store.view()?, store.databases.get(&database)?.keyspace(0)?);
+        let wanted = keys.iter().map(|key| store.shared.placing.of(key)).filter_map(|place| {
+            Some(Wanted {
+                space: keyspace.space_to_fetch(Local::of(store), place)?,
+                place,
+                database,
+                db_index: 0,
+            })
+        });
+        let wanted: Vec<Wanted> = wanted.collect();
+        (!wanted.is_empty()).then(|| Fetch { view: view.clone(), wanted, passed: Vec::new() })
     }
 
     /// Divides it into at most `count` parts, which can wait for the disk at the same time.
-    pub fn split(self, count: usize) -> Vec<Fetch> {
+    pub fn split(mut self, count: usize) -> Vec<Fetch> {
         let size = self.wanted.len().div_ceil(count.max(1)).max(PART_ROWS_MIN);
-        self.wanted
-            .chunks(size)
-            .map(|part| Fetch { view: self.view.clone(), wanted: part.to_vec() })
-            .collect()
+        let mut parts = Vec::new();
+        while self.wanted.len() > size {
+            let wanted = self.wanted.split_off(self.wanted.len() - size);
+            parts.push(Fetch { view: self.view.clone(), wanted, passed: Vec::new() });
+        }
+        parts.push(self);
+        parts
     }
 
-    /// Reads the rows, and waits for the disk. After a failed read, the engine answers nothing any more.
-    pub fn run(self) -> FetchedRows {
-        self.run_within(usize::MAX)
-    }
-
-    /// Like [`Fetch::run`], but skips the values of more than `value_bytes_max`.
-    pub fn run_within(self, value_bytes_max: usize) -> FetchedRows {
-        let Fetch { view, wanted } = self;
+    /// Reads the rows, and waits for the disk. It skips the values of more than `value_bytes_max`, and ends after `bytes_max` of
+    /// keys. After a failed read, the engine answers nothing any more.
+    pub fn run(self, value_bytes_max: usize, bytes_max: usize) -> FetchedRows {
+        let Fetch { view, wanted, passed } = self;
+        unless_unreadable(|| {
+            for Passed { space, from, count } in passed {
+                view.rows_from(space, from).take(count).for_each(|row| drop(row.outline()));
+            }
+        });
         let mut loans = Vec::new();
         let mut bytes = 0;
         let mut has_skipped = false;
@@ -108,7 +160,7 @@ impl Fetch {
             };
             bytes += loan.bytes;
             loans.push((wanted, loan));
-            if bytes >= FETCHED_BYTES_MAX {
+            if bytes >= bytes_max {
                 break;
             }
         }

@@ -2,11 +2,11 @@
 
 use std::{collections::VecDeque, io, sync::Arc};
 
-use meridian_topology::{DatabaseId, OwnedBytes, RowKey, RowRange, Rows, Slot};
+use meridian_topology::{DatabaseId, OwnedBytes, RowRange, Rows, Slot};
 
 use super::{
     SpaceHead,
-    row::{self, Counts, KeyRow},
+    row::{self, KeyRow},
 };
 use crate::{
     keyspace::KeyLocation,
@@ -73,12 +73,7 @@ impl SpilledRecords {
     fn step(&mut self, chunk: &mut Vec<u8>, budget: usize) -> io::Result<Option<DatabaseId>> {
         while self.slots.is_empty() {
             let Some(head) = self.spaces.get(self.begun) else { return Ok(None) };
-            let first = RowKey { space: head.space, kind: row::COUNTS, ..RowKey::default() };
-            for found in self.rows.range(&first, RowRange::Kind) {
-                let (key, value) = found?;
-                self.slots.extend(Counts::decode(&key, &value)?.keys);
-            }
-            self.slots.make_contiguous().sort_unstable();
+            self.slots = row::slots_of(&*self.rows, head.space)?;
             self.begun += 1;
         }
         let head = self.spaces[self.begun - 1];
@@ -91,7 +86,8 @@ impl SpilledRecords {
             let row = KeyRow::decode(&value)?;
             *left = left.checked_sub(row.heads.len() as u32).ok_or_else(row::damaged)?;
             self.hash = key.hash.wrapping_add(1);
-            if run.push_encoded(row.heads.len(), &row.records(&key, &*self.rows)?) >= budget {
+            run.push_encoded(row.heads.len(), &row.records(&key, &*self.rows)?);
+            if run.buffer_bytes() >= budget {
                 break;
             }
         }

@@ -6,10 +6,15 @@
 //! | [`KEYS`] | slot, hash | a [`KeyRow`] |
 //! | [`EXPIRIES`] | time, slot, hash | empty: an entry of the index of keys, or of that of parts |
 //! | [`PIECES`] | slot, hash, digest | a piece of the records of a large location |
+//! | [`SIZES`] | slot, hash | the type, the size and the name of each large key |
 
-use std::{borrow::Cow, collections::BTreeMap, io};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, VecDeque},
+    io,
+};
 
-use meridian_topology::{RowKey, Rows, SIZED_SLOTS, Slot};
+use meridian_topology::{RowKey, RowRange, Rows, SIZED_SLOTS, Slot};
 use smallvec::SmallVec;
 
 use crate::{
@@ -21,6 +26,7 @@ pub(crate) const COUNTS: u8 = 1;
 pub(crate) const KEYS: u8 = 2;
 const EXPIRIES: [u8; 2] = [3, 4];
 const PIECES: u8 = 5;
+pub(super) const SIZES: u8 = 6;
 
 /// The records of a location are cut into pieces if they have more bytes.
 pub(super) const WHOLE_BYTES_MAX: u64 = 64 << 10;
@@ -88,6 +94,17 @@ impl Counts {
         };
         decode(&mut Input::new(value)).map_err(|_| damaged())
     }
+}
+
+/// The slots in which a space has keys, in order, each with their number.
+pub(crate) fn slots_of(rows: &dyn Rows, space: u64) -> io::Result<VecDeque<(Slot, u32)>> {
+    let mut slots = Vec::new();
+    for found in rows.range(&RowKey { space, kind: COUNTS, ..RowKey::default() }, RowRange::Kind) {
+        let (key, value) = found?;
+        slots.extend(Counts::decode(&key, &value)?.keys);
+    }
+    slots.sort_unstable();
+    Ok(slots.into())
 }
 
 /// What a row tells of a record without its value.

@@ -10,13 +10,13 @@ use std::{
     },
 };
 
-use meridian_topology::{RowKey, RowRange, Rows};
+use meridian_topology::{RowKey, RowRange, Rows, Slot};
 
 use super::row::{self, KeyRow};
 use crate::{
     budget::tally,
-    keyspace::{KeyLocation, StoredKey},
-    snapshot::{Input, decode_record},
+    keyspace::{Dues, KeyLocation, StoredKey},
+    snapshot::{Input, decode_record, decode_record_head},
 };
 
 /// The keys at a location, as a view has them.
@@ -25,6 +25,48 @@ pub(crate) struct Loan {
     pub(crate) records: Vec<StoredKey>,
     /// The size with which they count.
     pub(crate) bytes: usize,
+}
+
+/// The row of a location, not yet decoded.
+#[derive(Debug)]
+pub(crate) struct FoundRow<'v> {
+    view: &'v View,
+    slot: Slot,
+    key: RowKey,
+    value: Vec<u8>,
+}
+
+/// What the row of a large value tells of its key without the value.
+#[derive(Debug)]
+pub(crate) struct Outline {
+    pub(crate) kind: u8,
+    pub(crate) name: Vec<u8>,
+    pub(crate) dues: Dues,
+}
+
+impl FoundRow<'_> {
+    pub(crate) fn place(&self) -> KeyLocation {
+        KeyLocation { slot: self.slot, hash: self.key.hash }
+    }
+
+    /// The number of its keys.
+    pub(crate) fn keys(&self) -> u32 {
+        self.view.must(KeyRow::decode(&self.value)).heads.len() as u32
+    }
+
+    pub(crate) fn load(&self) -> Loan {
+        self.view.decode(&self.key, &self.value)
+    }
+
+    /// `Some` if it has one key, whose value is in pieces, and whose name is in the first. Reads only that.
+    pub(crate) fn outline(&self) -> Option<Outline> {
+        let row = self.view.must(KeyRow::decode(&self.value));
+        let ([head], Some(digest)) = (&row.heads[..], row.digests().next()) else { return None };
+        let piece = self.view.0.rows.get(&row::piece_key(&self.key, digest));
+        let piece = self.view.must(piece.and_then(|piece| piece.ok_or_else(row::damaged)));
+        let (kind, name, _) = decode_record_head(&mut Input::new(&piece)).ok()?;
+        Some(Outline { kind, name: name.to_vec(), dues: head.dues })
+    }
 }
 
 /// A view of a replica's tree. Clones are the same view.
@@ -52,6 +94,8 @@ struct Borrowers {
     /// How many loans with keys each database has had, and all together.
     reads: BTreeMap<u32, u64>,
     all_reads: u64,
+    /// How many of each database's loans no fetch has supplied, since the last [`View::take_unforeseen`].
+    unforeseen: BTreeMap<u32, u32>,
 }
 
 /// The payload with which a failed read unwinds.
@@ -119,17 +163,11 @@ impl View {
         (bytes <= bytes_max as u64).then(|| self.decode(&key, &value))
     }
 
-    /// The wanted locations of one slot from a hash on, with their keys.
-    pub(crate) fn load_from(
-        &self,
-        space: u64,
-        from: KeyLocation,
-        is_wanted: impl Fn(KeyLocation) -> bool,
-    ) -> impl Iterator<Item = (KeyLocation, Loan)> {
-        self.0.rows.range(&row::key_of(space, from), RowRange::Slot).filter_map(move |found| {
+    /// The rows with the keys of one slot, from a hash on.
+    pub(crate) fn rows_from(&self, space: u64, from: KeyLocation) -> impl Iterator<Item = FoundRow<'_>> {
+        self.0.rows.range(&row::key_of(space, from), RowRange::Slot).map(move |found| {
             let (key, value) = self.must(found);
-            let place = KeyLocation { hash: key.hash, ..from };
-            is_wanted(place).then(|| (place, self.decode(&key, &value)))
+            FoundRow { view: self, slot: from.slot, key, value }
         })
     }
 
@@ -159,6 +197,18 @@ impl View {
             *borrowers.reads.entry(database).or_default() += 1;
             borrowers.all_reads += 1;
         }
+    }
+
+    /// Counts a row that a command of a database has read under the engine's lock.
+    pub(crate) fn note_unforeseen(&self, database: u32) {
+        let mut borrowers = self.borrowers();
+        let count = borrowers.unforeseen.entry(database).or_default();
+        *count = count.saturating_add(1);
+    }
+
+    /// Those counts since the last call.
+    pub(crate) fn take_unforeseen(&self) -> BTreeMap<u32, u32> {
+        std::mem::take(&mut self.borrowers().unforeseen)
     }
 
     fn borrowers(&self) -> MutexGuard<'_, Borrowers> {

@@ -100,7 +100,7 @@ fn replay_until(until_ms: u64) -> Replay {
 fn strings(replay: &Replay, time_ms: u64) -> String {
     let mut found = BTreeSet::new();
     let mut selected = 0;
-    for item in replay.items(time_ms) {
+    for item in replay.items(time_ms).map(Result::unwrap) {
         match item {
             RdbItem::Database(number) => selected = number,
             RdbItem::Key { key, payload, .. } => {
@@ -129,7 +129,9 @@ fn a_path_of_format_5_is_replayed_beyond_the_limits_of_format_6() {
     let applied = apply(&mut shard.engine, &builder.finish());
     let mut replay = replay_until(2);
     assert_eq!(replay.apply(SHARDS[0], &applied.changes[0]), Ok(ReplayStep::Done));
-    let Some(RdbItem::Key { payload, .. }) = replay.items(2).last() else { panic!("no key") };
+    let Some(RdbItem::Key { payload, .. }) = replay.items(2).map(Result::unwrap).last() else {
+        panic!("no key")
+    };
     assert!(String::from_utf8_lossy(&payload).contains(r#"[2,"a"]"#), "{}", payload.escape_ascii());
 }
 
@@ -289,7 +291,7 @@ fn a_replay_loads_a_backup_in_pieces_and_rejects_records_that_do_not_fit() {
     let payload = Plain::List(elements).payload(Dialect::Redis);
     assert!(replay.data_bytes() > payload.len() / 2);
     assert_eq!(
-        replay.items(0).last(),
+        replay.items(0).map(Result::unwrap).last(),
         Some(RdbItem::Key { key: b"a".into(), payload, expires_at: Some(9000) })
     );
 
@@ -322,7 +324,11 @@ fn a_dropped_database_is_replayed_up_to_its_drop() {
     let kept = |until_ms| {
         let mut replay = replay_until(until_ms);
         replay.apply_all([(SHARDS[0], &shard.batches[..])]).unwrap();
-        replay.items(until_ms).filter(|item| !matches!(item, RdbItem::Database(_))).collect::<Vec<_>>()
+        replay
+            .items(until_ms)
+            .map(Result::unwrap)
+            .filter(|item| !matches!(item, RdbItem::Database(_)))
+            .collect::<Vec<_>>()
     };
     assert!(matches!(kept(1999)[..], [RdbItem::Library(_), RdbItem::Key { .. }, RdbItem::Key { .. }]));
     assert_eq!(kept(2000), []);
@@ -450,7 +456,7 @@ proptest! {
             prop_assert!(converted.is_ok() || count == 0);
             let mut replay = replay_until(u64::MAX);
             if replay.apply(SHARDS[0], &batch).is_ok() {
-                prop_assert!(replay.items(0).count() <= 2 * batch.records().count());
+                prop_assert!(replay.items(0).map(Result::unwrap).count() <= 2 * batch.records().count());
             }
         }
     }

@@ -103,7 +103,7 @@ impl Target {
         replay.apply_all([(ShardId(1), &self.batches[..])]).unwrap();
         let name =
             |item| if let RdbItem::Key { key, .. } = item { String::from_utf8(key).ok() } else { None };
-        let mut names: Vec<String> = replay.items(NOW_MS).filter_map(name).collect();
+        let mut names: Vec<String> = replay.items(NOW_MS).map(Result::unwrap).filter_map(name).collect();
         names.sort();
         names.join(" ")
     }

@@ -1,6 +1,7 @@
 //! Schedules for a replica that keeps its keys in a tree. Another that never spills gets the same entries, and must agree.
 
 mod limits;
+mod readings;
 
 use std::{
     collections::BTreeMap,
@@ -207,7 +208,11 @@ fn a_late_fetch_brings_back_nothing() {
     for lines in changes {
         for (is_checkpointed, is_replaced) in [(false, false), (true, false), (true, true)] {
             let mut pair = Pair::with(&["SET k old", "SET {k}other 0"]);
-            let fetched = pair.spilled.plan_fetch(DATABASE, &call(&words("GET k"))).unwrap().run();
+            let fetched = pair
+                .spilled
+                .plan_fetch(DATABASE, &call(&words("GET k")))
+                .unwrap()
+                .run(usize::MAX, usize::MAX);
             for line in lines {
                 pair.run(line);
             }
@@ -228,7 +233,7 @@ fn a_late_fetch_brings_back_nothing() {
 fn a_fetched_key_is_read_without_the_tree() {
     let mut pair = Pair::with(&["SET k value"]);
     let get = call(&words("GET k"));
-    pair.spilled.lend(pair.spilled.plan_fetch(DATABASE, &get).unwrap().run());
+    pair.spilled.lend(pair.spilled.plan_fetch(DATABASE, &get).unwrap().run(usize::MAX, usize::MAX));
     assert!(pair.spilled.plan_fetch(DATABASE, &get).is_none());
     pair.is_broken.store(true, Ordering::Relaxed);
     assert_eq!(pair.run("GET k"), "$5\r\nvalue\r\n");

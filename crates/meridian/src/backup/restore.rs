@@ -87,7 +87,7 @@ pub(super) struct RestoreArguments {
     /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
     rate: Option<ByteSize>,
-    /// Memory for the keys of a point in time. A larger database is replayed in several passes [default: 1GB]
+    /// Memory for the keys of a point in time. The others go into an encrypted temporary folder in `TMPDIR` [default: 1GB, or a quarter of the machine]
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     memory: Option<ByteSize>,
     #[command(flatten)]

@@ -51,7 +51,10 @@ pub(super) fn all(listed: &[ListedDatabase], diagnosis: &Diagnosis, json: bool) 
     }
     let has_projects = listed.iter().any(|one| !one.database.limits.project.is_empty());
     let head = ["DATABASE", "KEYS", "MEMORY", "LIMIT", "CONNECTIONS", "COMMANDS/S", "TODAY", "STATE"];
-    let mut table = output::table(head.into_iter().chain(has_projects.then_some("PROJECT")));
+    let has_cold =
+        listed.iter().filter_map(|one| one.size.value()).any(|size| size.resident_bytes < size.memory_bytes);
+    let cold_head = ["RESIDENT", "READS FROM DISK"].into_iter().filter(|_| has_cold);
+    let mut table = output::table(head.into_iter().chain(cold_head).chain(has_projects.then_some("PROJECT")));
     let mut grouped: Vec<&ListedDatabase> = listed.iter().collect();
     grouped.sort_by_key(|one| &one.database.limits.project);
     for one in grouped {
@@ -65,7 +68,12 @@ pub(super) fn all(listed: &[ListedDatabase], diagnosis: &Diagnosis, json: bool) 
             one.today.commands.to_string(),
             state(one, diagnosis),
         ];
-        table.push_record(cells.into_iter().chain(has_projects.then(|| one.database.limits.project.clone())));
+        let cold = [
+            or_unknown(one.size.value(), |known| size(known.resident_bytes)),
+            or_unknown(one.size.value(), |known| known.disk_reads.to_string()),
+        ];
+        let cells = cells.into_iter().chain(cold.into_iter().filter(|_| has_cold));
+        table.push_record(cells.chain(has_projects.then(|| one.database.limits.project.clone())));
     }
     Ok(columns(table) + &notes(listed))
 }

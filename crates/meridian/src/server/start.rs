@@ -248,7 +248,7 @@ async fn serve(
         () = stop.cancelled() => return Ok(ServerExit::Stop),
     };
     telemetry.node.get_or_init(|| member.id);
-    backup_worker::attach(&member, context.tls.dialer.clone());
+    backup_worker::attach(&member, context.tls.dialer.clone(), &config.data);
     monitor::attach(&member);
     traces::follow_rate(member.map(), config.cluster_settings());
     if let Some(places) = places {

@@ -1,9 +1,11 @@
 //! Finds the largest keys of the shards that this node leads, by walking a few keys every second.
+//! Those on disk come from the list that checkpoints keep.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use meridian_engine::{KeySize, SizeCursor};
+use meridian_engine::{Engine, KeySize, SizeCursor};
 use meridian_proto::activity::BigKey;
+use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::ShardId;
 
 use crate::Shard;
@@ -15,6 +17,9 @@ const KEYS_PER_SLICE: usize = 500;
 /// The largest keys that are kept per shard: of one database, and of all.
 const KEPT_PER_DATABASE: usize = 20;
 const KEPT_MAX: usize = 500;
+/// The list on disk is read again after this long, or after a hundred times as long as that took.
+const LIST_INTERVAL: Duration = Duration::from_secs(10);
+const LIST_REST_FACTOR: u32 = 100;
 
 /// The state of the walk of each shard.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +32,37 @@ struct KeyWalk {
     /// The log index at the start of the last walk. The next begins only once the log has advanced.
     begun_at: Option<u64>,
     kept: Vec<KeySize>,
+    /// When the list on disk may be read next, and the index of the snapshot whose list was read last.
+    listed: Option<(Instant, u64)>,
+}
+
+impl KeyWalk {
+    /// Replaces the cold keys by those of the newest checkpoint, if that is due.
+    async fn list_stored(&mut self, shard: &Shard) {
+        let begun = Instant::now();
+        let snapshot = shard.group().status().snapshot;
+        if self.listed.is_some_and(|(due, listed)| begun < due || listed == snapshot) {
+            return;
+        }
+        let Some(sizes) = shard.try_with_engine(Engine::stored_sizes).flatten() else { return };
+        let mut stored = blocking::offload(move || {
+            let mut found = Vec::new();
+            sizes.read(|one| {
+                found.push(one);
+                if found.len() >= 8 * KEPT_MAX {
+                    found = largest(std::mem::take(&mut found));
+                }
+            });
+            largest(found)
+        })
+        .await;
+        let replaced = shard.try_with_engine(|engine| {
+            self.kept.retain(|one| !engine.is_cold(one));
+            self.kept.append(&mut stored);
+        });
+        self.listed =
+            replaced.map(|()| (begun + LIST_INTERVAL.max(begun.elapsed() * LIST_REST_FACTOR), snapshot));
+    }
 }
 
 impl BigKeys {
@@ -34,7 +70,9 @@ impl BigKeys {
     pub(super) async fn advance(&mut self, led: &[Arc<Shard>]) {
         self.0.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
         for shard in led {
-            let KeyWalk { cursor, begun_at, kept } = self.0.entry(shard.id()).or_default();
+            let walk = self.0.entry(shard.id()).or_default();
+            walk.list_stored(shard).await;
+            let KeyWalk { cursor, begun_at, kept, .. } = walk;
             let resized = shard.try_with_engine(|engine| {
                 if cursor.is_none() && begun_at.replace(engine.index()) != Some(engine.index()) {
                     *cursor = Some(SizeCursor::default());

@@ -348,6 +348,12 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         };
         return Some(response(shard_id, number, outcome));
     }
+    execute_commands(&shard, sink, request)
+}
+
+/// Answers a batch of commands at once, or queues it.
+fn execute_commands(shard: &Shard, sink: &Arc<StreamSink>, request: ExecRequest) -> Option<ExecResponse> {
+    let (shard_id, number) = (request.shard, request.ticket);
     let mut lanes = sink.pending.lock();
     let lane = lanes.lanes.entry(shard_id).or_default();
     if lane.refused_attempt >= request.attempt {
@@ -358,26 +364,30 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         return Some(response(shard_id, number, BatchOutcome::Malformed));
     }
     let database = DatabaseId(request.database);
-    let mut is_slow = false;
+    let client = if request.takes_deferrals { request.lane } else { 0 };
+    let mut way = LocalReadReply::Queue;
     // Read directly only if that overtakes no queued read. A read with a condition (`first_sequence`) always goes
     // through the queue.
-    if request.session == 0 && request.first_sequence == 0 && lane.queued_reads == 0 {
+    if request.session == 0 && shard.has_cold_reads(client) {
+        way = LocalReadReply::Cold;
+    } else if request.session == 0 && request.first_sequence == 0 && lane.queued_reads == 0 {
         let mut replies = Vec::with_capacity(request.commands.len() * 2 + 64);
         match shard.read(database, request.slot_version, &request.commands, &mut replies) {
             LocalReadReply::Done => {
                 return Some(response(shard_id, number, BatchOutcome::Done(replies.into())));
             }
             LocalReadReply::Malformed => return Some(response(shard_id, number, BatchOutcome::Malformed)),
-            LocalReadReply::Queue => {}
-            LocalReadReply::Slow => is_slow = true,
+            later => way = later,
         }
     }
     let local = lanes.note(QueuedBatch {
         ticket: number,
         shard: shard_id,
         attempt: request.attempt,
-        // A search is ordered with nothing, and must not send the reads behind it through the log.
-        reads: request.session == 0 && !crate::shard::search::is_query(&request.commands),
+        // A search is ordered with nothing, and a cold read only with its client's. Neither must send other reads through the log.
+        reads: request.session == 0
+            && (way != LocalReadReply::Cold || client == 0)
+            && !crate::shard::search::is_query(&request.commands),
     });
     let mut batch = Batch {
         database,
@@ -386,14 +396,13 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         watermark: request.watermark,
         count: request.count,
         commands: request.commands,
-        lane: if request.takes_deferrals { request.lane } else { 0 },
+        lane: client,
         slot_version: request.slot_version,
         deadline: sink.deadline(request.deadline_us),
         ticket: BatchTicket { sink: Arc::clone(sink) as Arc<dyn OutcomeSink>, number: local },
     };
     let early = request.may_answer_early.then(|| shard.answer_early(&mut batch)).flatten();
-    let taken = if is_slow { shard.read_blocking(batch) } else { shard.enqueue(batch) };
-    match taken {
+    match way.submit(shard, batch) {
         Ok(()) => early.map(|reply| response(shard_id, number, BatchOutcome::Early(reply))),
         Err(outcome) => {
             lanes.settle(local, &outcome);

@@ -172,9 +172,11 @@ fn status(reason: ExportError) -> Status {
         ExportError::NotLeader => Status::unavailable(reason.to_string()),
         ExportError::Closed => Status::failed_precondition(reason.to_string()),
         ExportError::Unreadable => Status::internal(reason.to_string()),
-        ExportError::Again | ExportError::TooLate | ExportError::TooSlow | ExportError::Lost => {
-            Status::aborted(reason.to_string())
-        }
+        ExportError::Again
+        | ExportError::TooLate
+        | ExportError::TooSlow
+        | ExportError::Lost
+        | ExportError::ViewLost => Status::aborted(reason.to_string()),
     }
 }
 

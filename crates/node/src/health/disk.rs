@@ -73,6 +73,9 @@ pub(crate) async fn watch(member: Arc<Member>) {
         tokio::time::sleep(if cramped { LOW_SPACE_POLL_INTERVAL } else { DISK_POLL_INTERVAL }).await;
         let was_full = full;
         let has_failed = member.log.has_failed();
+        member.log.reserve(
+            member.shards.all().iter().map(|shard| shard.state().tree_headroom()).max().unwrap_or(0),
+        );
         full = !member.log.has_room();
         if full != was_full {
             report_disk_full(&member, full);
@@ -93,6 +96,9 @@ pub(crate) async fn watch(member: Arc<Member>) {
             }
         }
         if cramped && !has_failed {
+            for shard in member.shards.all() {
+                shard.state().end_readings().await;
+            }
             compactor.poll(&member);
         }
     }

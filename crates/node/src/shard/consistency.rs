@@ -11,7 +11,7 @@ use std::{
 };
 
 use meridian_command::{EngineCommand, wire};
-use meridian_engine::{Digest, Engine, ExportHandle, Verdict, entry::SectionHead};
+use meridian_engine::{CorruptSnapshot, Digest, Engine, ExportHandle, Verdict, entry::SectionHead};
 use meridian_raft::ProposeError;
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::{DatabaseId, Feature, SLOT_COUNT, Slot, SlotRange, all_slots};
@@ -109,7 +109,14 @@ impl PendingDigest {
                 began = Instant::now();
                 (added, digest, copied) =
                     blocking::offload(move || (digest.add_next(&mut copied), digest, copied)).await;
-                let Some(bytes) = added.map_err(|_| DigestError::Unreadable)? else { break };
+                let bytes = match added {
+                    Ok(Some(bytes)) => bytes,
+                    Ok(None) => break,
+                    Err(CorruptSnapshot::Incomplete | CorruptSnapshot::Unreadable) => {
+                        return Err(DigestError::Restored);
+                    }
+                    Err(_) => return Err(DigestError::Unreadable),
+                };
                 tokio::time::sleep_until(
                     began + Duration::from_secs_f64(bytes as f64 / bytes_per_second.max(1) as f64),
                 )

@@ -68,6 +68,11 @@ impl<T> EngineLock<T> {
         if self.broken.load(Ordering::Acquire) { None } else { guard }
     }
 
+    /// Locks for reading, unless that has to wait at all or the lock is poisoned.
+    pub(super) fn read_now(&self) -> Option<RwLockReadGuard<'_, T>> {
+        self.lock.try_read().filter(|_| !self.is_broken())
+    }
+
     /// Locks for reading within `timeout`, also ahead of a writer that waits for other readers. Calls that overlap all
     /// the time would starve the writer.
     pub(super) fn read_ahead_of_writer(&self, timeout: Duration) -> Option<RwLockReadGuard<'_, T>> {

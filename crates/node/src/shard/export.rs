@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use meridian_engine::{Engine, ExportChunk, ExportHandle, Verdict};
+use meridian_engine::{CorruptSnapshot, Engine, ExportChunk, ExportHandle, Verdict};
 use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, SlotRange};
 
 use super::{Shard, ShardState, proposer::WriteHoldGuard};
@@ -27,6 +27,8 @@ pub(crate) enum ExportError {
     Lost,
     #[error("its keys were written faster than the copy was read")]
     TooSlow,
+    #[error("the node's disk is nearly full or has failed, or its replica was replaced")]
+    ViewLost,
     #[error("this version cannot read its own export")]
     Unreadable,
 }
@@ -224,7 +226,10 @@ fn next_items(
 ) -> Result<Option<(Vec<u8>, u64)>, ExportError> {
     loop {
         if let Some(items) = part.as_mut().and_then(|part| part.next_items(slots)) {
-            return items.map(Some).map_err(|_| ExportError::Unreadable);
+            return items.map(Some).map_err(|error| match error {
+                CorruptSnapshot::Incomplete | CorruptSnapshot::Unreadable => ExportError::ViewLost,
+                _ => ExportError::Unreadable,
+            });
         }
         *part = state.copied(copying).map_err(|_| ExportError::Lost)?;
         if part.is_none() {

@@ -7,6 +7,8 @@
 //! A database that keeps running into its limits wastes the time that it takes. If the shard has other databases, it gets
 //! a *penalty*, a longer rest that leaves most of the time to them.
 //!
+//! So does one whose commands wait for the tree under the engine's lock for more than a quarter of the time.
+//!
 //! A long read keeps entries from being applied, and an entry that is in the log can no longer be deferred. If that
 //! entry held a heavy write of the same database, the other databases would wait for both. So a read gets its full
 //! budget only under a *claim*: entries proposed during the claim throttle the database, and earlier entries must be
@@ -35,6 +37,8 @@ const REST_DIVISOR: u32 = 4;
 const PENALTY_FACTOR: u32 = 3;
 /// Long work that is refused earns a penalty if it begins within this time after the end of the last such work and its penalty.
 const PROBATION: Duration = Duration::from_secs(60);
+/// A database may wait for the tree under the engine's lock for this long before it pays for that.
+const FREE_DISK_WAIT: Duration = Duration::from_millis(25);
 /// A claim expires after this long unless its read is retried.
 const CLAIM_TTL: Duration = Duration::from_millis(500);
 
@@ -49,6 +53,8 @@ pub(super) struct Fairness {
     claims: Mutex<ReadClaims>,
     /// The end of the penalty of each database that is on probation.
     penalties: Mutex<BTreeMap<DatabaseId, Instant>>,
+    /// When each database will have paid for its waits for the tree. It rests once that is further away than its free waits take.
+    disk_debts: Mutex<BTreeMap<DatabaseId, Instant>>,
     /// The number of entries with client commands that were applied or have failed.
     completed: AtomicU64,
     pub(super) long_commands: super::meter::LongCommands,
@@ -146,14 +152,30 @@ impl Fairness {
         }
     }
 
+    /// Records that a database has kept the others of its shard waiting for the tree.
+    pub(super) fn note_disk_wait(&self, database: DatabaseId, waited: Duration) {
+        let now = Instant::now();
+        let mut debts = self.disk_debts.lock();
+        let paid_at = debts.entry(database).or_insert(now);
+        *paid_at = ((now - waited).max(*paid_at) + waited * (PENALTY_FACTOR + 1)).min(now + PROBATION);
+    }
+
+    /// The databases that rest for their waits for the tree.
+    fn debtors(&self) -> Vec<DatabaseId> {
+        let mut debts = self.disk_debts.lock();
+        debts.retain(|_, paid_at| *paid_at > Instant::now());
+        let is_due = |paid_at: Instant| paid_at > Instant::now() + FREE_DISK_WAIT * PENALTY_FACTOR;
+        debts.iter().filter(|(_, paid_at)| is_due(**paid_at)).map(|(database, _)| *database).collect()
+    }
+
     /// The databases whose scripts and expensive commands the next entry has to defer.
     pub(super) fn penalized(&self) -> Vec<DatabaseId> {
+        let mut databases = self.debtors();
         let penalties = self.penalties.lock();
-        penalties
-            .iter()
-            .filter(|(_, until)| **until > Instant::now())
-            .map(|(database, _)| *database)
-            .collect()
+        databases.extend(
+            penalties.iter().filter(|(_, until)| **until > Instant::now()).map(|(database, _)| database),
+        );
+        databases
     }
 
     /// The log index up to which the next entry forgives overruns, because their rests have ended.
@@ -180,6 +202,7 @@ impl Fairness {
         let now = Instant::now();
         let follows_entry = self.overruns.lock().iter().any(|(_, until)| *until > now);
         follows_entry
+            || self.debtors().contains(&database)
             || self.penalties.lock().get(&database).is_some_and(|until| *until > now)
             || self.readers.lock().get(&database).is_some_and(|readers| readers.rests_until > now)
     }
@@ -207,7 +230,13 @@ impl Fairness {
     ) -> Result<ReadOutcome, ReadError> {
         let mut read = |allowance| {
             let begun = Instant::now();
-            let result = self.long_commands.timed(|| read(ReadMode { allowance, may_defer }));
+            let (result, waited) = blocking::timing_disk(|| {
+                self.long_commands.timed(|| read(ReadMode { allowance, may_defer }))
+            });
+            // A trial that ends early has kept the others waiting too.
+            if !waited.is_zero() && result.as_ref().map_or(may_defer, |outcome| outcome.shares_tree) {
+                self.note_disk_wait(database, waited);
+            }
             self.long_commands.note(database, false, begun.elapsed());
             if result.as_ref().is_ok_and(|outcome| outcome.was_refused_beside_others) {
                 self.note_refusal(database, begun.elapsed());
@@ -291,6 +320,25 @@ mod tests {
         tokio::time::advance(PROBATION).await;
         refuse_after(Duration::from_secs(5)).await;
         assert_eq!(fairness.penalized(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_database_waits_for_the_disk_under_the_lock_for_a_quarter_of_the_time() {
+        const WAIT: Duration = Duration::from_millis(10);
+        let fairness = Fairness::default();
+        let database = DatabaseId(1);
+        let mut waits = 0;
+        for turn in 0..1000 {
+            let rests = fairness.rests(database);
+            assert_eq!(fairness.penalized() == [database], rests);
+            assert!(!fairness.rests(DatabaseId(2)) && (turn > 2 || !rests));
+            tokio::time::advance(WAIT).await;
+            if !rests {
+                fairness.note_disk_wait(database, WAIT);
+                waits += 1;
+            }
+        }
+        assert!((250..=254).contains(&waits), "{waits}");
     }
 
     #[tokio::test(start_paused = true)]

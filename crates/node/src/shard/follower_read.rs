@@ -13,7 +13,11 @@ use meridian_raft::UNCLEAN_ELECTION_DELAY;
 use meridian_router::local::{BatchOutcome, FollowerReadReply, ReadBound, ReadPoint};
 use meridian_topology::{DatabaseId, Durability};
 
-use super::{Shard, search::is_query, state::ReadAttempt};
+use super::{
+    Shard,
+    search::is_query,
+    state::{ColdKeys, ReadAttempt},
+};
 use crate::shard::notifications;
 
 /// How long a read waits for an entry that the reader has already seen elsewhere. The entry is usually in flight, and
@@ -65,6 +69,7 @@ impl Shard {
         &self,
         database: DatabaseId,
         wanted: ReadBound,
+        cold: ColdKeys,
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> FollowerReadReply {
@@ -80,12 +85,15 @@ impl Shard {
         }
         let start = replies.len();
         let moment = self.moment(wanted, age);
-        match self.state.read(database, wanted.slot_version, wanted.index, moment, commands, replies) {
+        match self.state.read(database, wanted.slot_version, wanted.index, (moment, cold), commands, replies)
+        {
             ReadAttempt::Answered(Ok(looked)) if !looked.is_closed => {
                 notifications::publish(&self.hub, &looked.effects);
                 FollowerReadReply::Done(ReadPoint { index: self.state.index(), age })
             }
-            ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => FollowerReadReply::Later,
+            ReadAttempt::Cold | ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => {
+                FollowerReadReply::Later
+            }
             // Leave it to the leader: only it can log that a key has expired, or knows that the database is still
             // closed. It also reports commands that are not reads.
             ReadAttempt::Answered(_) | ReadAttempt::Busy | ReadAttempt::Learns => {
@@ -103,8 +111,9 @@ impl Shard {
     ) -> BoxFuture<'static, Option<(Bytes, ReadPoint)>> {
         async move {
             tokio::time::timeout(CATCH_UP_TIMEOUT, self.state.reached(wanted.index)).await.ok()?;
+            self.state.fetch_for_read(database, &commands).await;
             let mut replies = Vec::new();
-            match self.answer_follower_read(database, wanted, &commands, &mut replies) {
+            match self.answer_follower_read(database, wanted, ColdKeys::Fetched, &commands, &mut replies) {
                 FollowerReadReply::Done(shown) => Some((replies.into(), shown)),
                 FollowerReadReply::Behind => None,
                 FollowerReadReply::Later if is_query(&commands) => {

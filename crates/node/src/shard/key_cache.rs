@@ -11,11 +11,12 @@ use std::{
 use meridian_engine::{CacheTerms, CacheUse};
 use meridian_proto::admin::Maxmemory;
 use meridian_rt::machine;
+use meridian_storage::BLOCK_CACHE_BYTES;
 use meridian_topology::{Feature, ShardId, WrittenFormat};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::disk_waits::DiskWaits;
+use super::{disk_turns::DiskTurns, disk_waits::DiskWaits};
 
 /// How many trees of a node merge at once.
 const MERGING_THREADS: usize = 2;
@@ -23,10 +24,8 @@ const MERGING_THREADS: usize = 2;
 const SMALL_DIRTY_BYTES_MAX: usize = 64 << 20;
 /// The data that cannot be dropped may exceed the cache by a quarter, and at least by this.
 const OVERDRAFT_BYTES_MIN: usize = 256 << 20;
-/// The memory that checkpoints, fetching threads and the allocator take beside the cache and a half of it.
-const SPILLING_BYTES: u64 = 1 << 30;
-/// Without limits, a node with less memory does not spill: that would take more memory than it frees.
-const MACHINE_BYTES_MIN: u64 = 4 * SPILLING_BYTES;
+/// However small the cache is, a command may open this many bytes of values without `maxdata`.
+const OPENED_BYTES_MIN: usize = 32 << 20;
 /// A cache with this much room cannot fill up within a second.
 const AMPLE_BYTES: usize = 512 << 20;
 
@@ -35,7 +34,7 @@ const AMPLE_BYTES: usize = 512 << 20;
 pub enum CacheSize {
     /// This many bytes.
     Bytes(u64),
-    /// `maxmemory`, or else two thirds of what spilling leaves of the node's share of the machine's memory.
+    /// `maxmemory`, or else the room for data in the node's share of the machine's memory.
     Automatic {
         /// How many nodes divide that memory.
         nodes: u64,
@@ -71,6 +70,7 @@ pub struct KeyCache {
     format: WrittenFormat,
     shares: Mutex<Shares>,
     pub(super) merges: Semaphore,
+    pub(super) turns: DiskTurns,
     pub(super) waits: DiskWaits,
 }
 
@@ -112,6 +112,7 @@ impl KeyCache {
             format,
             shares: Mutex::default(),
             merges: Semaphore::new(MERGING_THREADS),
+            turns: DiskTurns::default(),
             waits: DiskWaits::default(),
         };
         cache.follow(None);
@@ -125,19 +126,16 @@ impl KeyCache {
 
     /// Adopts the cluster's limits.
     pub(crate) fn follow(&self, limits: Option<Maxmemory>) {
-        let mut has_memory = true;
         let limit = match (self.size, limits) {
             (CacheSize::Bytes(bytes), _) | (CacheSize::Automatic { .. }, Some(Maxmemory { bytes, .. })) => {
                 bytes
             }
             (CacheSize::Automatic { nodes }, None) => {
-                let share = machine::memory_bytes() / nodes.max(1);
-                has_memory = share >= MACHINE_BYTES_MIN;
-                (share - SPILLING_BYTES.min(share / 4)) / 3 * 2
+                machine::room_for_data(machine::memory_bytes() / nodes.max(1))
             }
         };
         self.limit.store(usize::try_from(limit).unwrap_or(usize::MAX), Ordering::Relaxed);
-        let is_exceedable = has_memory && limits.is_none_or(|limits| limits.data_bytes() > limit);
+        let is_exceedable = limits.is_none_or(|limits| limits.data_bytes() > limit);
         self.is_exceedable.store(is_exceedable, Ordering::Relaxed);
     }
 
@@ -163,6 +161,11 @@ impl KeyCache {
         (limit / 4).min(SMALL_DIRTY_BYTES_MAX).max(limit / 16)
     }
 
+    /// The bytes of stored values that a command may open in a replica that has a tree, if `maxdata` sets no such limit.
+    pub(super) fn opened_max(&self) -> usize {
+        (self.limit() / 8).max(OPENED_BYTES_MIN)
+    }
+
     /// Updates a replica's share.
     pub(super) fn update(&self, shard: ShardId, own: Share) -> Advice {
         let limit = self.limit();
@@ -182,10 +185,11 @@ impl KeyCache {
             most_clean = share.used.clean.max(most_clean);
             most_movable = movable(share).max(most_movable);
         }
+        let blocks = if total.cold > 0 { (BLOCK_CACHE_BYTES as usize).min(limit / 8) } else { 0 };
         let held = total.resident + total.other;
         let overdrawn = limit.saturating_add((limit / 4).max(OVERDRAFT_BYTES_MIN));
         self.is_exhausted.store(held - total.clean > overdrawn && self.allows_spilling(), Ordering::Relaxed);
-        let full = limit / 10 * 9;
+        let full = limit / 10 * 9 - blocks;
         let keeps_recent = own.used.clean < most_clean / 8 * 7;
         // The others drop their stale keys before the largest drops those in use.
         let target = if keeps_recent { full - limit / 20 } else { full };
@@ -260,10 +264,11 @@ mod tests {
             (cache.limit() as u64, cache.allows_spilling())
         };
         let automatic = CacheSize::Automatic { nodes: 1 };
-        let memory = machine::memory_bytes();
-        let (limit, spills) = follow(automatic, None);
-        assert!((memory / 2 - 2..memory / 3 * 2).contains(&limit) && spills == (memory >= MACHINE_BYTES_MIN));
-        assert!(!follow(CacheSize::Automatic { nodes: memory / MACHINE_BYTES_MIN + 1 }, None).1);
+        assert_eq!(follow(automatic, None), (machine::room_for_data(machine::memory_bytes()), true));
+        assert_eq!(
+            [16 << 30, 700 << 20, 256 << 20].map(|bytes| machine::room_for_data(bytes) >> 20),
+            [10_656, 200, 42]
+        );
         assert_eq!(follow(automatic, Some((100, 0))), (100, false));
         assert_eq!(follow(automatic, Some((100, 900))), (100, true));
         assert_eq!(follow(CacheSize::Bytes(50), Some((100, 0))), (50, true));

@@ -276,6 +276,7 @@ pub(super) async fn sleep_until(due: Option<clock::Instant>) {
 pub(super) fn own_entry(format: Format, state: &ShardState) -> entry::Builder {
     let mut builder = entry::Builder::with_format(format, header(state));
     builder.admit(0);
+    builder.limit_opened(state.opened_max());
     builder.real_time(state.clock().real_time());
     state.questions().claims().stamp(&mut builder);
     builder
@@ -309,6 +310,7 @@ fn propose_with(
     let header = header(state);
     let mut builder = entry::Builder::with_format(queue.format.get(), header);
     builder.admit(admitted);
+    builder.limit_opened(state.opened_max());
     builder.real_time(state.clock().real_time());
     let proposed_at = clock::Instant::now();
     let traced = queue.take_traced(&batches);

@@ -43,8 +43,8 @@ impl Shard {
 
     fn size_of(&self, id: DatabaseId, map: &ClusterMap, figures: &Figures) -> Option<HeldDatabase> {
         let database = map.databases.get(&id).filter(|database| database.has_slots_on(self.id))?;
-        let (size, storage_bytes) =
-            figures.databases.get(&id).map(|own| (own.size, own.storage_bytes)).unwrap_or_default();
+        let own = figures.databases.get(&id);
+        let (size, storage_bytes) = own.map(|own| (own.size, own.storage_bytes)).unwrap_or_default();
         let is_empty = || self.try_with_engine(|engine| !engine.holds(id)) == Some(true);
         Some(HeldDatabase {
             database: id.0,
@@ -53,6 +53,8 @@ impl Shard {
             keys: size.keys as u64,
             gone: database.dropped && is_empty() && self.has_archived_drop(map, id),
             storage_bytes,
+            cold_bytes: own.map_or(0, |own| own.stats.cold_bytes as u64),
+            disk_reads: own.map_or(0, |own| own.stats.disk_reads),
         })
     }
 }

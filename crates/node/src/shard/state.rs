@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod fetching;
+mod limits;
 mod snapshots;
 pub(super) mod spilling;
 
@@ -17,13 +18,11 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use meridian_command::settings::eviction::Policy;
 use meridian_engine::{
-    Allowance, Applied, Effect, Engine, Evictor, ExpectedCost, ExportChunk, ExportHandle, ExportLost,
-    LateReply, MemoryLimit, Moment, ReadError, ReadMode, ReadOutcome, SectionResult, Victim, entry,
+    Allowance, Applied, Effect, Engine, ExpectedCost, ExportChunk, ExportHandle, ExportLost, LateReply,
+    Moment, ReadError, ReadMode, ReadOutcome, SectionResult, entry,
 };
 use meridian_meta::gauge::BusyTime;
-use meridian_proto::admin::Maxmemory;
 use meridian_raft::{Expansion, ProposalReply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
@@ -32,6 +31,7 @@ use meridian_topology::{ClusterMap, DatabaseId, Format, ShardId, Slot, SlotOwner
 use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
 use tokio::sync::Notify;
 
+use self::limits::Evictable;
 use super::{
     backlog::{NodeBacklogs, ReplicaBacklogs},
     blocked_clients::{CommandOrigin, LateReplyRequests},
@@ -42,7 +42,7 @@ use super::{
     engine_lock::{EngineLock, OwnedReadGuard},
     fairness::Fairness,
     lazy_free::LazyFreeCounters,
-    memory::{Held, NodeMemory, ReplicaMemory},
+    memory::{NodeMemory, ReplicaMemory},
     scripts::ReadOnlyScripts,
     search::ShardIndexes,
     spooler::{SpoolMemory, Spooler},
@@ -103,11 +103,11 @@ pub struct ShardState {
     empty_cache: TestCache,
 }
 
-/// The keys that an eviction policy may evict.
-enum Evictable {
-    None,
-    Volatile,
-    All,
+/// Whether the cold keys of a read were fetched. Those that are missing all the same are read under the engine's lock.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ColdKeys {
+    Unknown,
+    Fetched,
 }
 
 /// The result of trying to read without blocking.
@@ -118,6 +118,8 @@ pub(super) enum ReadAttempt {
     Busy,
     /// The read itself would take long.
     Long,
+    /// The read needs keys that are on disk.
+    Cold,
     /// The read registers a new script, which must go through the log.
     Learns,
 }
@@ -249,15 +251,20 @@ impl ShardState {
         database: DatabaseId,
         slot_version: u64,
         min_index: u64,
-        moment: Moment,
+        (moment, cold): (Moment, ColdKeys),
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> ReadAttempt {
-        self.fetch(|engine| engine.plan_fetch(database, commands));
         let state = self.engine.read_soon().filter(|state| state.applied >= min_index);
         let Some(state) = state else { return ReadAttempt::Busy };
         if state.engine.meets_lock(database, commands) {
             return ReadAttempt::Answered(Err(ReadError::Locked));
+        }
+        if state.engine.is_spilled()
+            && cold == ColdKeys::Unknown
+            && state.engine.plan_fetch(database, commands).is_some()
+        {
+            return ReadAttempt::Cold;
         }
         if state.engine.effort(database, commands) > ExpectedCost::Short && blocking::has_threads() {
             // Check for a new script up front: once the long read has started, the client's later writes may already
@@ -406,7 +413,10 @@ impl ShardState {
 
     /// See [`Engine::end_copy`].
     pub(super) fn end_copy(&self, number: u64) {
-        self.engine.write().engine.end_copy(number);
+        let ended = self.engine.write().engine.end_copy(number);
+        if !ended.is_empty() {
+            blocking::discard(ended);
+        }
     }
 
     /// See [`Engine::begin_export`].
@@ -433,56 +443,6 @@ impl ShardState {
         self.clock.now_ms()
     }
 
-    /// The memory used by this replica, with access to the node's totals.
-    pub(super) fn memory(&self) -> &ReplicaMemory {
-        &self.memory
-    }
-
-    /// The node's `maxmemory` in bytes, if set.
-    pub(super) fn memory_limit(&self) -> Option<usize> {
-        Some(self.memory_limit.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
-    }
-
-    /// The node's `maxdata` in bytes, if set.
-    pub(super) fn data_limit(&self) -> Option<usize> {
-        Some(self.data_limit.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
-    }
-
-    /// The node's limits, as this replica has them; `None` without `maxmemory`.
-    pub(super) fn limits(&self) -> Option<Maxmemory> {
-        let evictable = self.evictable.load(Ordering::Relaxed);
-        Some(Maxmemory {
-            bytes: self.memory_limit()? as u64,
-            maxdata: self.data_limit().unwrap_or(0) as u64,
-            evicts_any_key: evictable == Evictable::All as u8,
-            has_policy: evictable != Evictable::None as u8,
-        })
-    }
-
-    /// Whether the node exceeds a limit, and no eviction from this replica would help. Takes no lock.
-    pub(super) fn is_memory_full(&self) -> bool {
-        let evictable = self.evictable.load(Ordering::Relaxed);
-        self.is_data_full()
-            || self.exceeds_maxmemory()
-                && (evictable == Evictable::None as u8
-                    || self.memory.keys(evictable == Evictable::Volatile as u8) == 0)
-    }
-
-    /// Whether the node exceeds any of its limits.
-    pub(super) fn is_node_over_limit(&self) -> bool {
-        self.exceeds_maxmemory() || self.is_data_full()
-    }
-
-    fn exceeds_maxmemory(&self) -> bool {
-        self.memory_limit().is_some_and(|limit| self.memory.node().counted_bytes(limit) > limit)
-    }
-
-    /// Whether the node exceeds `maxdata`, or cannot move enough of its data out of memory.
-    pub(super) fn is_data_full(&self) -> bool {
-        self.data_limit().is_some_and(|limit| self.memory.node().exceeds_data_limit(limit))
-            || self.is_cache_exhausted()
-    }
-
     /// The cooldowns of databases after heavy work.
     pub(super) fn fairness(&self) -> &Fairness {
         &self.fairness
@@ -504,29 +464,6 @@ impl ShardState {
         if engine.over_limit().any(|over| over == database) {
             self.memory.node().signal_pressure();
         }
-    }
-
-    /// Keys to evict, and the policy they were chosen by.
-    pub(super) fn victims(
-        &self,
-        evictor: &mut Evictor,
-        now_ms: u64,
-        bytes: usize,
-        count_max: usize,
-    ) -> (Vec<Victim>, Option<Policy>) {
-        let state = self.engine.read();
-        let victims = state.engine.victims(evictor, now_ms, bytes, count_max);
-        (victims, state.engine.memory_limit().policy)
-    }
-
-    /// Whether any database exceeds its own memory limit.
-    pub(super) fn is_over_limit(&self) -> bool {
-        self.over_limit.load(Ordering::Relaxed)
-    }
-
-    /// Whether there may be something to evict after an entry.
-    pub(super) fn is_limited(&self) -> bool {
-        self.memory_limit().is_some() || self.is_over_limit()
     }
 
     /// Runs `look` under the engine's read lock. It must be quick, since no entry is applied meanwhile.
@@ -597,30 +534,6 @@ impl ShardState {
         }
     }
 
-    fn note_memory(&self, engine: &Engine) {
-        // The room of a discarded engine stays reserved for its successor.
-        if self.generation().is_none() {
-            return;
-        }
-        self.over_limit.store(engine.over_limit().len() > 0, Ordering::Relaxed);
-        let MemoryLimit { bytes: limit, data_bytes, policy } = engine.memory_limit();
-        let evictable = match policy {
-            None => Evictable::None,
-            Some(policy) if policy.volatile => Evictable::Volatile,
-            Some(_) => Evictable::All,
-        };
-        self.evictable.store(evictable as u8, Ordering::Relaxed);
-        self.memory_limit.store(limit.unwrap_or(0), Ordering::Relaxed);
-        let (keys, expiring) = engine.key_counts();
-        self.memory.set_moving(engine.moving_bytes());
-        self.data_limit.store(data_bytes.unwrap_or(0), Ordering::Relaxed);
-        let bytes = engine.data_bytes();
-        // With `maxmemory` alone, all data counts against it, wherever it lies.
-        let may_spill = data_bytes.is_some() || limit.is_none() && self.spilled().is_some();
-        let pinned = if may_spill { bytes - engine.spillable_bytes() } else { bytes };
-        self.memory.set(Held { bytes, pinned, keys, expiring }, limit);
-    }
-
     /// When the next key expires or other timed work is due, in milliseconds since 1970.
     pub(super) fn next_due_ms(&self) -> Option<u64> {
         Some(self.next_due_ms.load(Ordering::Acquire)).filter(|at| *at != NEVER_DUE)
@@ -672,7 +585,6 @@ impl StateMachine for ShardState {
         let payload = corrupted.as_ref().unwrap_or(payload);
         let begun = Instant::now();
         let mut spooler = None;
-        self.fetch(|engine| engine.plan_fetch_for_entry(payload));
         let reads = self.scripts.due(payload, &self.engine);
         let work;
         let mut worked;
@@ -686,7 +598,7 @@ impl StateMachine for ShardState {
             // effects.
             engine.collect_effects(self.trackers.any());
             let durability = engine.durability();
-            let applied = self.apply_to(engine, index, payload, begun);
+            let applied = self.paying_for_disk(engine, |engine| self.apply_to(engine, index, payload, begun));
             if engine.durability() != durability {
                 self.durability.set(engine.durability());
             }
@@ -757,9 +669,8 @@ impl StateMachine for ShardState {
         self.snapshot_source()
     }
 
-    fn backpressure(&self) -> Option<BoxFuture<'static, ()>> {
-        let spill = self.spilled()?;
-        spill.backpressure().or_else(|| spill.fetches.pending(self.index() + 1))
+    fn backpressure(&self, index: u64, payload: &Bytes) -> Option<BoxFuture<'static, ()>> {
+        self.wait_for_disk(index, payload)
     }
 
     fn prepare(&self, index: u64, payload: &Bytes) {
@@ -796,7 +707,14 @@ mod tests {
     fn a_read_is_not_answered_before_the_entry_that_it_must_include() {
         let state = ShardState::new(ShardId(1), 7, Arc::default(), Arc::default());
         let waits = || {
-            let attempt = state.read(DatabaseId::DEFAULT, 1, 2, Moment::LastEntry, &[], &mut Vec::new());
+            let attempt = state.read(
+                DatabaseId::DEFAULT,
+                1,
+                2,
+                (Moment::LastEntry, ColdKeys::Unknown),
+                &[],
+                &mut Vec::new(),
+            );
             matches!(attempt, ReadAttempt::Busy)
         };
         for index in 1..=2 {

@@ -121,8 +121,14 @@ impl From<meta::DatabaseUsage> for Traffic {
 }
 
 fn size_of_load(load: &meta::DatabaseLoad) -> Measured<DataSize> {
-    let meta::DatabaseLoad { keys, memory_bytes, storage_bytes, .. } = *load;
-    let value = DataSize { keys, memory_bytes, storage_bytes };
+    let meta::DatabaseLoad { keys, memory_bytes, storage_bytes, cold_bytes, disk_reads, .. } = *load;
+    let value = DataSize {
+        keys,
+        memory_bytes,
+        storage_bytes,
+        resident_bytes: memory_bytes.saturating_sub(cold_bytes),
+        disk_reads,
+    };
     match load.size_age_ms {
         _ if load.lacks_size => Measured::Unknown,
         0 => Measured::Current(value),

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Weak,
-        atomic::{AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -68,6 +68,8 @@ struct SparesState {
     first_bytes: u64,
     pool: Mutex<SparePool>,
     next: AtomicU32,
+    /// The bytes that trees add to the reserve.
+    more_reserved: AtomicU64,
 }
 
 enum Task {
@@ -105,6 +107,7 @@ impl Spares {
             first_bytes: FIRST_BYTES.min(segment_bytes),
             pool: Mutex::new(pool),
             next: AtomicU32::new(highest.map_or(0, |highest: u32| highest.wrapping_add(1))),
+            more_reserved: AtomicU64::new(0),
         });
         let preparer = Preparer { shared: Arc::downgrade(&shared), task: None, retired: VecDeque::new() };
         Ok(Spares { sender: Arc::new(worker::spawn("log-spare", preparer)?), shared })
@@ -136,7 +139,13 @@ impl Spares {
     /// Whether free disk space is so low that snapshots must be taken early, because they need space themselves.
     pub(super) fn is_cramped(&self) -> bool {
         let space = self.shared.disk.space(&self.shared.directory);
-        space.is_ok_and(|space| space.free < CRAMPED_BYTES.min(space.total / 2))
+        let bytes = CRAMPED_BYTES + self.shared.more_reserved.load(Relaxed);
+        space.is_ok_and(|space| space.free < bytes.min(space.total / 2))
+    }
+
+    /// See [`Log::reserve`](super::Log::reserve).
+    pub(super) fn reserve(&self, bytes: u64) {
+        self.shared.more_reserved.store(bytes, Relaxed);
     }
 
     /// The size, up to `wanted` bytes, that the disk can afford for a new segment. It is never below the smallest
@@ -218,7 +227,8 @@ impl SparesState {
     fn fitting(&self, wanted: u64) -> Option<u64> {
         // If free space is unknown, assume that it suffices. A full disk then fails the write.
         let Ok(space) = self.disk.space(&self.directory) else { return Some(wanted) };
-        let free = space.free.saturating_sub((space.total / RESERVE_PARTS).min(RESERVE_BYTES));
+        let reserve = (space.total / RESERVE_PARTS).min(RESERVE_BYTES + self.more_reserved.load(Relaxed));
+        let free = space.free.saturating_sub(reserve);
         let smaller = |size: &u64| Some(size / 4).filter(|size| *size >= self.first_bytes);
         iter::successors(Some(wanted), smaller).find(|size| *size <= free)
     }

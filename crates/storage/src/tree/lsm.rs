@@ -32,7 +32,7 @@ use crate::durable::damaged;
 /// The most unmerged runs. Each lookup asks the filter of every one.
 pub(super) const RUNS_MAX: usize = 64;
 /// Bytes of blocks that the trees of a node keep in memory together.
-const BLOCK_CACHE_BYTES: u64 = 32 << 20;
+pub const BLOCK_CACHE_BYTES: u64 = 32 << 20;
 /// Linux' `EIO`, with which a device reports a sector that it cannot read.
 const DEVICE_ERROR: i32 = 5;
 

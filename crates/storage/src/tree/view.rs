@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use meridian_rt::blocking;
 use meridian_topology::{RowIter, RowKey, RowRange, Rows};
 use parking_lot::RwLock;
 
@@ -57,12 +58,15 @@ impl View {
 impl Rows for View {
     fn get(&self, key: &RowKey) -> io::Result<Option<Vec<u8>>> {
         let key = self.codec.encode_key(key);
-        self.stored().get(&key)?.map(|value| self.codec.decode_value(&key, value)).transpose()
+        blocking::on_disk(|| self.stored().get(&key))?
+            .map(|value| self.codec.decode_value(&key, value))
+            .transpose()
     }
 
     fn range(&self, first: &RowKey, range: RowRange) -> RowIter {
         let codec = Arc::clone(&self.codec);
-        Box::new(self.stored().range(codec.encode_key(first), shared_bytes(range)).map(move |row| {
+        let mut stored = self.stored().range(codec.encode_key(first), shared_bytes(range));
+        Box::new(std::iter::from_fn(move || blocking::on_disk(|| stored.next())).map(move |row| {
             let (key, value) = row?;
             Ok((codec.decode_key(&key)?, codec.decode_value(&key, value)?))
         }))

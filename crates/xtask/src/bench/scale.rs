@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The user `rest` with the password `secret`, as a token.
-const TOKEN: &str = "cmVzdDpzZWNyZXQ=";
+pub(super) const TOKEN: &str = "cmVzdDpzZWNyZXQ=";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const NODES: usize = 3;
 const PROXIES: usize = 2;

@@ -5,6 +5,7 @@
 mod case;
 mod data;
 mod growth;
+mod on_disk;
 mod regions;
 mod search;
 

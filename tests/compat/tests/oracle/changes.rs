@@ -183,7 +183,8 @@ impl Pair {
             }
         }
         if self.server.is_none() {
-            Data::of(self.replay.items(time_ms), &[all_slots()], time_ms).assert_is(&self.data, &context);
+            Data::of(self.replay.items(time_ms).map(Result::unwrap), &[all_slots()], time_ms)
+                .assert_is(&self.data, &context);
         }
         applied.sections
     }

@@ -30,7 +30,7 @@ pub(crate) fn run(bytes: &[u8]) {
     let mut replay = Replay::new(batch.database(), &[all_slots()], &[base], u64::MAX, 7).expect("all slots");
     // A record may grow a string to 512 MB, which an export would copy twice.
     if replay.apply(ShardId(1), &batch).is_ok() && replay.data_bytes() < 1 << 20 {
-        replay.items(0).for_each(drop);
+        assert!(replay.items(0).all(|item| item.is_ok()));
     }
 }
 

@@ -17,9 +17,7 @@ pub(crate) fn keys(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     let pattern = &args[0];
     let mut found = Vec::new();
     for record in reader.all_keys() {
-        if (pattern == b"*" || reader.meter().glob(pattern, record.key(), false)?)
-            && reader.is_visible(&record)
-        {
+        if (pattern == b"*" || reader.meter().glob(pattern, record.key(), false)?) && reader.shows(&record) {
             found.push(record.into_name());
         }
     }

@@ -6,8 +6,7 @@ use meridian_topology::Feature;
 use crate::{
     effect::EventClass,
     family::Outcome,
-    keyspace::{Reader, StoredKey, Writer},
-    value::ValueRef,
+    keyspace::{Reader, Writer},
 };
 
 pub(crate) fn del(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -34,7 +33,7 @@ pub(crate) fn touch(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
 }
 
 pub(crate) fn type_of(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    reply.simple(reader.look(&args[0]).map_or("none", |record| type_name(record, reply)));
+    reply.simple(reader.look(&args[0]).map_or("none", |record| type_name(record.value().type_name(), reply)));
     Ok(())
 }
 
@@ -44,11 +43,8 @@ pub(super) fn names_json(reply: &ReplyWriter<'_>) -> bool {
 }
 
 /// Returns the type name that this reply's client expects: Upstash calls JSON documents `json`.
-pub(super) fn type_name(record: &StoredKey, reply: &ReplyWriter<'_>) -> &'static str {
-    match record.value() {
-        ValueRef::Json(_) if names_json(reply) => "json",
-        value => value.type_name(),
-    }
+pub(super) fn type_name(name: &'static str, reply: &ReplyWriter<'_>) -> &'static str {
+    if name == "ReJSON-RL" && names_json(reply) { "json" } else { name }
 }
 
 pub(crate) fn randomkey(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

@@ -10,7 +10,7 @@ use meridian_topology::{SLOT_COUNT, Slot};
 
 use crate::{
     family::{Outcome, integer},
-    keyspace::{Reader, StoredKey, Visited},
+    keyspace::{KeyLocation, Reader, Visited},
 };
 
 /// The default COUNT: the number of keys to examine per call.
@@ -53,8 +53,8 @@ impl<'a> KeyScanOptions<'a> {
         Ok(options)
     }
 
-    fn admit(&self, reader: &Reader<'_>, record: &StoredKey) -> Result<bool, ReplyError> {
-        let is_type = |name: &[u8]| record.value().type_name().as_bytes().eq_ignore_ascii_case(name);
+    fn admit(&self, reader: &Reader<'_>, record: &Visited<'_>) -> Result<bool, ReplyError> {
+        let is_type = |name: &[u8]| record.type_name().as_bytes().eq_ignore_ascii_case(name);
         let matches = self.pattern.map(|pattern| reader.meter().glob(pattern, record.key(), false));
         Ok(matches.transpose()?.unwrap_or(true) && self.type_name.is_none_or(is_type))
     }
@@ -71,7 +71,7 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
         options.type_name = Some(b"ReJSON-RL");
     }
     let (found, next) = scan_run(reader, cursor, last, &options, |record| {
-        let type_name = options.with_type.then(|| super::key::type_name(&record, reply));
+        let type_name = options.with_type.then(|| super::key::type_name(record.type_name(), reply));
         (record.into_name(), type_name)
     })?;
     reply.array(2);
@@ -84,6 +84,13 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
         }
     }
     Ok(())
+}
+
+/// Where a SCAN with these arguments begins, and about how many keys it looks at; `None` if they are invalid.
+pub(crate) fn extent(args: Args<'_>) -> Option<(KeyLocation, usize)> {
+    let cursor = parse_cursor(args.get(1)?).ok()?;
+    let slot = Slot::new(u16::try_from(cursor >> CURSOR_HASH_BITS).ok()?)?;
+    Some((KeyLocation { slot, hash: cursor as u32 }, KeyScanOptions::read(args.from(2)).ok()?.count))
 }
 
 /// Scans from `cursor` up to the slot `last`. Returns what `keep` makes of the matching keys, and the next cursor.
@@ -110,7 +117,7 @@ pub(in crate::family) fn scan_run<'a, T>(
             }
             at = Some(hash);
             looked_at += 1;
-            if options.admit(reader, &record)? && reader.is_visible(&record) {
+            if options.admit(reader, &record)? && reader.shows(&record) {
                 found.push(keep(record));
             }
         }

@@ -21,7 +21,7 @@ pub(crate) fn keys(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     let slot = slot(number).ok_or(ReplyError::INVALID_SLOT_OR_COUNT)?;
     let records = keys_of(reader, slot).into_iter().flat_map(SlotKeys::iter);
     let found: Vec<_> =
-        records.filter(|record| reader.is_visible(record)).take(count).map(Visited::into_name).collect();
+        records.filter(|record| reader.shows(record)).take(count).map(Visited::into_name).collect();
     reply.array(found.len());
     for key in found {
         reply.bulk(&key);

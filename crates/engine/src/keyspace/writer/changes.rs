@@ -1,13 +1,12 @@
 //! Implements the writer's support for change records. Each method costs one branch while the database is not
 //! recorded.
 
-use crate::keyspace::SlotKeys;
 use std::sync::Arc;
 
 use meridian_command::{Args, EngineCommand};
-use meridian_topology::{SlotRange, have_slot, other_slots};
+use meridian_topology::{Slot, SlotRange, other_slots};
 
-use super::{Database, Key, Keyspace, StoredKey, Writer};
+use super::{Database, Key, StoredKey, Writer};
 use crate::{
     budget::{Meter, tally},
     changes::{Recorder, ShortForm, price_of_value},
@@ -220,11 +219,15 @@ impl Writer<'_> {
         self.shared.replayed_ms.is_some()
     }
 
-    /// Removes the keys of these slots from the numbered database, and returns their records.
-    pub(crate) fn take_slots(&mut self, slots: &[SlotRange]) -> Vec<StoredKey> {
-        let all = self.database.keyspace(self.db_index).into_iter().flat_map(Keyspace::slots);
-        let records = all.filter(|keys| have_slot(slots, keys.slot)).flat_map(SlotKeys::iter);
+    /// Removes the keys of a slot from the numbered database, and passes on their records one at a time.
+    pub(crate) fn take_slot(&mut self, slot: Slot, mut taken: impl FnMut(StoredKey)) {
+        let records =
+            self.database.keyspace(self.db_index).into_iter().flat_map(|keyspace| keyspace.slot(slot).iter());
         let names: Vec<Box<[u8]>> = records.map(|record| record.key().into()).collect();
-        names.iter().filter_map(|name| self.take(self.key(name))).collect()
+        for name in &names {
+            if let Some(record) = self.take(self.key(name)) {
+                taken(record);
+            }
+        }
     }
 }

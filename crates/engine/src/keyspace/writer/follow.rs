@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use meridian_command::wire::FollowState;
-use meridian_topology::{DatabaseMode, SlotRange};
+use meridian_topology::{DatabaseMode, Slot, SlotRange, have_slot};
 
 use super::Writer;
 use crate::real_time::{RealTime, ShardTime};
@@ -56,8 +56,11 @@ impl Writer<'_> {
         if keyspace.keys_in(slots) == keyspace.keys() {
             return self.flush();
         }
-        for record in self.take_slots(slots) {
-            self.shared.lazy_free.add(record);
+        let used: Vec<Slot> =
+            keyspace.slots().map(|keys| keys.slot).filter(|slot| have_slot(slots, *slot)).collect();
+        for slot in used {
+            // The values may be cold, and more than the memory holds.
+            self.take_slot(slot, drop);
         }
     }
 }

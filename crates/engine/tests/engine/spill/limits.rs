@@ -31,6 +31,22 @@ fn script(pair: &mut Pair, text: &str) -> String {
 }
 
 #[test]
+fn without_maxdata_the_limit_comes_from_the_entry_and_ends_with_it() {
+    let mut pair = limited();
+    pair.set("maxdata", "0");
+    let exists = call(&words(&format!("EXISTS {}", keys(100))));
+    for (limit, wanted) in [(Some(LIMIT), "for the values that it opens"), (None, ":100")] {
+        let mut entry = Builder::new(Header { time_ms: START_MS, seed: 1 });
+        entry.limit_opened(limit);
+        entry.section(SectionHead { count: 1, ..SectionHead::default() }, &exists);
+        let (index, entry) = (pair.plain.index() + 1, entry.finish());
+        for engine in [&mut pair.spilled, &mut pair.plain] {
+            assert!(only_reply(&engine.apply(index, &entry).unwrap()).contains(wanted));
+        }
+    }
+}
+
+#[test]
 fn no_command_loads_more_cold_values_than_its_limit() {
     let mut pair = limited();
     let refusal = format!("the limit of {LIMIT} bytes for the values that it opens");

@@ -5,8 +5,8 @@
 
 use futures_util::{StreamExt, stream};
 use meridian_backup::{
-    BackupError, ClusterContents, KnownDatabase, PointFinder, PointInTime, REPLAY_MEMORY_BYTES,
-    RestoreOptions, RestorePoint, StoredBackup, format_time,
+    BackupError, ClusterContents, KnownDatabase, PointFinder, PointInTime, RestoreOptions, RestorePoint,
+    StoredBackup, format_time, replay_memory_bytes,
 };
 use tokio::sync::RwLock;
 
@@ -154,7 +154,7 @@ impl DatabaseRun<'_> {
     async fn attempt(&mut self, copy: StoredBackup, mut point: Option<RestorePoint>) -> Result<(), Failure> {
         let RestoreRun { arguments, source: Source { store, .. }, stop, .. } = self.run;
         let share_bytes =
-            arguments.memory.map_or(REPLAY_MEMORY_BYTES, |memory| memory.0) / DATABASES_IN_FLIGHT as u64;
+            arguments.memory.map_or_else(replay_memory_bytes, |memory| memory.0) / DATABASES_IN_FLIGHT as u64;
         let shared = self.turn.read().await;
         let is_small = interruptible(stop, async {
             Ok(match &mut point {

@@ -133,7 +133,8 @@ async fn set_webhook(
     output::print("webhook: it has accepted a test message\n")
 }
 
-/// Sets `maxmemory` to two thirds of the smallest machine, unless the data would not fit then.
+/// Sets `maxmemory` to the room for data in the smallest machine, unless the data would not fit then, and `maxdata` to a third of the
+/// smallest volume, if that is more.
 async fn limit_memory(connection: &ClusterConnection, map: &ClusterMap) -> Result<(), Failure> {
     let mut answers = Vec::new();
     let mut unanswered = None;
@@ -154,7 +155,7 @@ async fn limit_memory(connection: &ClusterConnection, map: &ClusterMap) -> Resul
         .filter(|bytes| (1..u64::MAX).contains(bytes));
     let smallest = smallest
         .ok_or_else(|| Failure::running("no node knows its memory: use `meridian config set maxmemory`"))?;
-    let limit = (smallest / 3 * 2) >> 20 << 20;
+    let limit = meridian_rt::machine::room_for_data(smallest) >> 20 << 20;
     if answers.iter().any(|answer| answer.data_bytes >= limit) {
         return Err(Failure::running(
             "the data takes two thirds of a machine already: use `meridian config set maxmemory`",
@@ -162,7 +163,17 @@ async fn limit_memory(connection: &ClusterConnection, map: &ClusterMap) -> Resul
     }
     let cluster = &connection.cluster;
     cluster.router.set_cluster_setting(&cluster.admin, "maxmemory", Some(&limit.to_string())).await?;
-    output::print(&format!("maxmemory: {}, two thirds of the smallest machine\n", output::size(limit)))
+    output::print(&format!(
+        "maxmemory: {}, two thirds of the smallest machine after 400 MB\n",
+        output::size(limit)
+    ))?;
+    let disks = answers.iter().map(|answer| answer.cache.map_or(0, |cache| cache.disk_capacity_bytes));
+    let data_limit = disks.min().unwrap_or(0) >> 20 << 20;
+    if data_limit <= limit || !map.format.has(meridian_topology::Feature::Spilling) {
+        return Ok(());
+    }
+    cluster.router.set_cluster_setting(&cluster.admin, "maxdata", Some(&data_limit.to_string())).await?;
+    output::print(&format!("maxdata: {}, a third of the smallest data volume\n", output::size(data_limit)))
 }
 
 /// Gives its own name, or else the endpoint's, to each region that has no endpoints, or those of an earlier name.

@@ -52,6 +52,22 @@ impl PinnedSource<'_> {
         version?.ok_or(SearchError::Stale)
     }
 
+    /// Reads the first of these documents from the disk, without the engine's lock. Returns how many need no disk now.
+    fn fetch_cold(&self, keys: &[&[u8]], budget: &Budget<'_>) -> Result<usize, SearchError> {
+        const DOCUMENTS_MAX: usize = 64;
+        if !self.engine.state.has_tree() {
+            return Ok(keys.len());
+        }
+        let keys = &keys[..keys.len().min(DOCUMENTS_MAX)];
+        if let Some(fetch) =
+            self.engine.with(|engine| engine.plan_fetch_of_documents(self.local.database, keys))?
+        {
+            budget.expect_long()?;
+            self.engine.state.fetch_blocking(fetch);
+        }
+        Ok(keys.len())
+    }
+
     /// The columns of a key that the index has.
     fn columns(
         &self,
@@ -86,13 +102,15 @@ impl Source for PinnedSource<'_> {
     ) -> Result<(), SearchError> {
         let projection = self.projection(columns, budget)?;
         let now_ms = self.engine.state.clock().now_ms();
-        let mut keys = keys.iter().enumerate();
+        let (all, mut keys) = (keys, keys.iter().enumerate());
         let mut slice = Vec::new();
         while keys.len() > 0 {
+            let ready = self.fetch_cold(&all[all.len() - keys.len()..], budget)?;
             self.engine.with(|engine| {
                 let view = self.local.view(engine).ok_or(SearchError::Stale)?;
                 let mut work = 0;
                 while work < FETCH_SLICE_WORK
+                    && slice.len() < ready
                     && let Some((at, key)) = keys.next()
                 {
                     let (fetched, units) =

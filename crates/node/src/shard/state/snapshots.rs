@@ -160,6 +160,7 @@ impl ShardState {
             engine.succeed(&state.engine);
             self.generation.fetch_add(1, Ordering::AcqRel);
             self.spill.get().inspect(|spill| spill.has_tree.store(engine.is_spilled(), Ordering::Release));
+            engine.limit_opened(self.opened_max());
             self.indexes.wake(engine.indexed_databases());
             self.note_memory(&engine);
             self.durability.set(engine.durability());
@@ -239,7 +240,10 @@ mod tests {
     use meridian_topology::{DatabaseId, ShardId};
 
     use super::*;
-    use crate::shard::{NodeMemory, state::ReadAttempt};
+    use crate::shard::{
+        NodeMemory,
+        state::{ColdKeys, ReadAttempt},
+    };
 
     fn with_key(memory: &Arc<NodeMemory>) -> Arc<ShardState> {
         let state = ShardState::new(ShardId(1), 7, Arc::clone(memory), Arc::default());
@@ -252,7 +256,14 @@ mod tests {
 
     fn is_refused(state: &ShardState) -> bool {
         let get = wire::record(EngineCommand::Get, &[b"key"]);
-        let attempt = state.read(DatabaseId::DEFAULT, 1, 0, Moment::LastEntry, &get, &mut Vec::new());
+        let attempt = state.read(
+            DatabaseId::DEFAULT,
+            1,
+            0,
+            (Moment::LastEntry, ColdKeys::Unknown),
+            &get,
+            &mut Vec::new(),
+        );
         matches!(attempt, ReadAttempt::Answered(Err(ReadError::Moved)))
     }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use meridian_engine::{CacheUse, Engine, LazyFree};
+use meridian_engine::{Applied, CacheUse, Engine, LazyFree};
 use meridian_raft::Group;
 use meridian_rt::{Backoff, blocking, clock::Instant};
 use meridian_storage::{Snapshots, Spill, Upkeep};
@@ -32,6 +32,8 @@ const IDLE_TICK: Duration = Duration::from_secs(1);
 const LOOKS_MAX: usize = 8192;
 /// Backoff after a failure to spill, to checkpoint or to merge.
 const DISK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
+/// About the most that one merge writes before it deletes its inputs.
+const MERGE_BYTES_MAX: u64 = 1 << 30;
 /// Apply never waits for a checkpoint for fewer new dirty bytes than this.
 const BACKPRESSURE_BYTES_MIN: usize = 1 << 20;
 
@@ -81,7 +83,7 @@ impl ReplicaSpill {
         }
     }
 
-    /// See [`StateMachine::backpressure`](meridian_raft::StateMachine::backpressure).
+    /// The end of the checkpoint in progress, if so many keys have changed meanwhile that apply must wait for it.
     pub(super) fn backpressure(&self) -> Option<BoxFuture<'static, ()>> {
         let bytes_max = (*self.checkpoint.borrow())?;
         let mut checkpoint =
@@ -122,9 +124,61 @@ impl ShardState {
         self.spill.get().map_or(usize::MAX, |spill| spill.cache.dirty_bytes_max())
     }
 
+    /// See [`KeyCache::opened_max`]; `None` without a tree.
+    #[inline]
+    pub(in crate::shard) fn opened_max(&self) -> Option<usize> {
+        self.spilled().map(|spill| spill.cache.opened_max())
+    }
+
+    /// Applies an entry, and charges the time that it waits for the tree to the databases whose commands have read it.
+    #[inline]
+    pub(super) fn paying_for_disk(
+        &self,
+        engine: &mut Engine,
+        apply: impl FnOnce(&mut Engine) -> Applied,
+    ) -> Applied {
+        if self.spilled().is_none() {
+            return apply(engine);
+        }
+        // The reads since the last entry have paid.
+        drop(engine.take_unforeseen_reads());
+        let (applied, waited) = blocking::timing_disk(|| apply(engine));
+        let reads: Vec<_> = engine.take_unforeseen_reads().collect();
+        let all: u32 = reads.iter().fold(0, |all, (_, count)| all.saturating_add(*count));
+        for (database, count) in reads.into_iter().filter(|(database, _)| engine.has_neighbours(*database)) {
+            self.fairness.note_disk_wait(database, waited / all * count);
+        }
+        applied
+    }
+
+    /// Ends the backups, exports and checks that keep replaced files of the tree on a disk that is nearly full.
+    pub(crate) async fn end_readings(self: &Arc<Self>) {
+        if self.spilled().is_some() {
+            let state = Arc::clone(self);
+            blocking::offload(move || {
+                let ended = state.engine.write().engine.end_readings();
+                if !ended.is_empty() {
+                    tracing::warn!(shard = %state.shard, "the disk is nearly full: a backup, export or check is given up");
+                }
+            })
+            .await;
+        }
+    }
+
+    /// The bytes of disk that the next checkpoints and a merge may need; 0 without a tree.
+    pub(crate) fn tree_headroom(&self) -> u64 {
+        self.spilled().map_or(0, |spill| {
+            2 * spill.cache.dirty_bytes_max() as u64 + spill.files.bytes().min(MERGE_BYTES_MAX)
+        })
+    }
+
     /// See [`KeyCache::is_exhausted`].
     pub(super) fn is_cache_exhausted(&self) -> bool {
         self.spill.get().is_some_and(|spill| spill.cache.is_exhausted())
+    }
+
+    pub(in crate::shard) fn has_tree(&self) -> bool {
+        self.spilled().is_some()
     }
 
     /// `None` unless the replica has a tree.
@@ -153,6 +207,7 @@ impl ShardState {
     pub(super) fn trim(&self, spill: &ReplicaSpill, engine: &mut Engine) -> LazyFree {
         let Advice { bytes_max, terms, .. } = self.advice(spill, engine);
         engine.set_cache_terms(terms);
+        engine.limit_opened(self.opened_max());
         engine.trim_cache(bytes_max, LOOKS_MAX, self.now_ms())
     }
 

@@ -17,8 +17,13 @@ use crate::{clients::is_installed_for_full_tier, cross_shard::spread};
 /// Jobs or keys, unless `MERIDIAN_SIZE` gives another number.
 const SIZE: usize = 200_000;
 /// Only ends a stage or a command that hangs.
-const TIMEOUT: Duration = Duration::from_secs(20 * 60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const REDIS_PASSWORD: &str = "real-sizes";
+
+/// The number in `MERIDIAN_SIZE`, or else this one.
+pub(super) fn size_or(default: usize) -> Result<usize> {
+    env::var("MERIDIAN_SIZE").map_or(Ok(default), |size| size.parse()).context("MERIDIAN_SIZE")
+}
 
 /// A program that is called with `URL SIZE STEP…`, and exits with 0 if its steps succeed. The same steps must write the same
 /// data in every run.
@@ -37,16 +42,25 @@ impl Program {
         Ok(command)
     }
 
+    pub(super) fn is_installed(&self) -> Result<bool> {
+        is_installed_for_full_tier(&format!("a library of {}", self.file), self.command()?.args(self.probe))
+    }
+
+    /// The command that runs the steps of one stage.
+    pub(super) fn stage(&self, url: &str, size: usize, stage: &str) -> Result<Command> {
+        let mut command = self.command()?;
+        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/real_sizes").join(self.file));
+        command.arg(url).arg(size.to_string()).args(stage.split(' '));
+        Ok(command)
+    }
+
     /// Runs the steps of one stage, and reads the resulting data.
     fn run(&self, target: &Target, stage: &str) -> Result<Data> {
         let Target { name, address, user, password } = target;
-        let size =
-            env::var("MERIDIAN_SIZE").map_or(Ok(SIZE), |size| size.parse()).context("MERIDIAN_SIZE")?;
-        let mut command = self.command()?;
-        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/real_sizes").join(self.file));
-        command.arg(format!("redis://{user}:{password}@{address}")).arg(size.to_string());
+        let mut command =
+            self.stage(&format!("redis://{user}:{password}@{address}"), size_or(SIZE)?, stage)?;
         let start = Instant::now();
-        External::start(command.args(stage.split(' ')))?.finish(TIMEOUT)?;
+        External::start(&mut command)?.finish(TIMEOUT)?;
         let ran = start.elapsed();
         let mut client = Client::connect(*address, TIMEOUT)?;
         client.call(&["HELLO", "3", "AUTH", user, password])?;
@@ -86,8 +100,7 @@ impl Case {
     /// If a step fails, or the data differs.
     pub(super) fn run(self, stages: &[&str]) -> Result<()> {
         let Case { program, shards, nodes } = self;
-        let libraries = format!("a library of {}", program.file);
-        if !is_installed_for_full_tier(&libraries, program.command()?.args(program.probe))? {
+        if !program.is_installed()? {
             return Ok(());
         }
         let Some(server) = RedisServer::start(&[])? else { return Ok(()) };

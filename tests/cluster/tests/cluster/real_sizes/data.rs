@@ -55,6 +55,12 @@ impl Data {
         Ok(())
     }
 
+    /// Leaves out the keys that begin like this.
+    pub(super) fn without(mut self, prefix: &str) -> Data {
+        self.0.retain(|key, _| !key.starts_with(prefix.as_bytes()));
+        self
+    }
+
     /// Fails with the first difference.
     pub(super) fn ensure_equals(&self, redis: &Data) -> Result<()> {
         let counts = format!("{} keys, and {} in Redis", self.0.len(), redis.0.len());

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Cluster, Setup, Value, until};
+use meridian_testkit::{Client, Cluster, Setup, Value, peak_memory, until};
 
 use crate::databases::{Application, db, meridian};
 
@@ -183,10 +183,7 @@ fn await_rest(cluster: &Cluster) -> Result<()> {
 /// Every process runs, and has stayed within its cap.
 fn check_peaks(cluster: &Cluster) -> Result<()> {
     for node in cluster.nodes() {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", node.process_id().context("it has died")?))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("it has died")?;
-        let peak = line.trim_end_matches("kB").trim().parse::<u64>()? << 10;
+        let peak = peak_memory(node.process_id().context("it has died")?)?;
         eprintln!("{}: at most {} MiB", node.name(), peak >> 20);
         ensure!(peak <= MAXMEMORY * 3 / 2 + FIXED_BYTES, "{} took {} MiB", node.name(), peak >> 20);
     }

@@ -37,6 +37,9 @@ fn with_maxdata_nodes_hold_ten_times_maxmemory_and_a_new_node_gets_it_all() {
         ensure!(info(&mut client, "used_memory")? < 100_000);
         expect(cluster, 0, &["status"], 0, "READS FROM DISK")
             .or_else(|_| expect(cluster, 0, &["status"], 1, "READS FROM DISK"))?;
+        until(WITHIN, "the cold keys in the list", || {
+            expect(cluster, 0, &["db", "list"], 0, "READS FROM DISK").is_ok()
+        })?;
         expect(cluster, 0, &["config", "set", "maxmemory-policy", "allkeys-lru"], 1, "stay in memory")?;
 
         expect(cluster, 0, &["config", "set", "maxdata", "0"], 1, "without it all data counts")?;
@@ -77,4 +80,37 @@ fn a_database_on_disk_splits_is_backed_up_and_gets_no_eviction_policy() -> Resul
         wait_equal(cluster)
     });
     Ok(())
+}
+
+#[test]
+fn without_limits_no_command_loads_all_cold_values_and_a_big_key_is_found_on_disk() {
+    setup(1).run_unformed(|cluster| {
+        form(cluster, &[SMALL])?;
+        let mut client = cluster.client(0)?;
+        let names: Vec<String> = (0..6).map(|number| format!("big:{number}")).collect();
+        for name in &names {
+            client.call(&["SETRANGE", name, "9000000", "x"])?;
+        }
+        until(WITHIN, "cold keys", || {
+            info(&mut client, "meridian_resident_bytes").is_ok_and(|bytes| bytes < 1 << 20)
+        })?;
+        cluster.node(0).kill();
+        cluster.start_node(0)?;
+        cluster.wait_ready()?;
+        until(WITHIN, "the big keys", || {
+            crate::consistency::run(cluster, 0, &["doctor"]).is_ok_and(|(_, said)| said.contains("big:"))
+        })?;
+        let mut client = cluster.client(0)?;
+        let names = names.iter().map(String::as_str);
+        for command in [&["EXISTS"][..], &["BITOP", "OR", "union"]] {
+            let refusal =
+                client.call(&command.iter().copied().chain(names.clone()).collect::<Vec<_>>()).err();
+            ensure!(
+                refusal.as_ref().is_some_and(|error| error.to_string().contains("that it opens")),
+                "{refusal:?}"
+            );
+        }
+        ensure!(client.call(&std::iter::once("DEL").chain(names).collect::<Vec<_>>())? == Value::Integer(6));
+        Ok(())
+    });
 }

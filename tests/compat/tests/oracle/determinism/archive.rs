@@ -1,7 +1,7 @@
 //! Replays the change records of both shards, which a twin has written between its restarts, and compares the result
 //! with the leaders' data.
 
-use meridian_engine::{RdbItem, Replay, ReplayBase};
+use meridian_engine::{MemoryTree, Overflow, RdbItem, Replay, ReplayBase};
 use meridian_topology::{DatabaseId, all_slots, have_slot, slot_of};
 
 use super::{
@@ -60,13 +60,18 @@ impl Backup {
             let slots = runs(half);
             let mut replay =
                 Replay::new(DatabaseId::DEFAULT, &slots, &self.bases, time_ms, 5).expect("all slots");
+            if half.is_some() {
+                let mut tree = MemoryTree::default();
+                replay.overflow_into(Overflow::new(2000, Box::new(move |rows| Ok(tree.commit(rows)))));
+            }
             self.items(half).for_each(|item| replay.load(&item).expect("a sound backup"));
             // The result must not depend on the shard that comes first.
             let first = half.unwrap_or(0);
             let shards = [first, 1 - first].map(|shard| (SHARDS[shard], &logs[shard].changes[..]));
             assert_eq!(replay.apply_all(shards), Ok(()), "{}", context());
             let wanted = Data::of(later.items(half), &slots, time_ms);
-            Data::of(replay.items(time_ms), &[all_slots()], time_ms).assert_is(&wanted, &context);
+            Data::of(replay.items(time_ms).map(Result::unwrap), &[all_slots()], time_ms)
+                .assert_is(&wanted, &context);
         }
     }
 }

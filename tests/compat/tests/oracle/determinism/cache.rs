@@ -59,7 +59,9 @@ impl BusyCache {
         let key = KEYS[random.random_range(0..KEYS.len())];
         let (_, read) =
             record(0, Protocol::Resp2, &texts(&["EXISTS", key, "tickets"])).expect("a command of the engine");
-        self.fetched.extend(engine.plan_fetch(DatabaseId::DEFAULT, &read).map(|fetch| fetch.run()));
+        self.fetched.extend(
+            engine.plan_fetch(DatabaseId::DEFAULT, &read).map(|fetch| fetch.run(usize::MAX, usize::MAX)),
+        );
         if self.fetched.len() > 12 {
             engine.lend(self.fetched.swap_remove(random.random_range(0..self.fetched.len())));
         }

@@ -729,6 +729,7 @@ impl Log {
         let header = Header { time_ms: self.time_ms, seed: self.random.random() };
         let mut builder = Builder::with_format(self.format, header);
         builder.real_time(self.real_time);
+        builder.limit_opened(self.random.random_bool(0.1).then(|| self.random.random_range(0..4) << 10));
         self.is_claimed ^= self.random.random_bool(0.1);
         // Expired sessions may still have blocked clients.
         builder.claim((1..=self.session).filter(|session| self.is_claimed || *session < self.session));
