@@ -9,12 +9,15 @@ use meridian_topology::Slot;
 use super::*;
 use crate::support::call_in;
 
+/// By numbered database and name.
+type Payloads = BTreeMap<(u64, Vec<u8>), Vec<u8>>;
+
 /// The keys of an export, with `between` called after each of its steps.
 fn exported(
     pair: &mut Pair,
     (is_spilled, export): (bool, &ExportHandle),
     mut between: impl FnMut(&mut Pair),
-) -> Result<BTreeMap<(u64, Vec<u8>), Vec<u8>>, CorruptSnapshot> {
+) -> Result<Payloads, CorruptSnapshot> {
     let slots: BTreeSet<Slot> = Slot::all().collect();
     let mut file = b"REDIS0012".to_vec();
     while let Some(mut chunk) =

@@ -182,7 +182,7 @@ impl Slice<'_> {
 
 #[derive(Debug)]
 pub(super) struct LocalIndex {
-    database: DatabaseId,
+    pub(super) database: DatabaseId,
     /// Its aliases and its fields may be outdated.
     pub(super) definition: IndexDefinition,
     pub(super) marks: Arc<Marks>,
