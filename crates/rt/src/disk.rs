@@ -12,7 +12,7 @@ mod slow;
 use std::{io, path::Path, sync::Arc, time::Duration};
 
 pub use real::RealDisk;
-pub use sim::{SimDisk, SimDisks};
+pub use sim::{DiskChange, DiskFault, Interceptor, SimDisk, SimDisks};
 pub use slow::SlowDisk;
 
 /// A file system. Production uses [`RealDisk`].

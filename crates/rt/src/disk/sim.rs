@@ -4,19 +4,25 @@
 //! cut at any byte, or reduced to any subset of its sectors. Of a directory's unsynced changes, a prefix survives.
 //! Names and contents become durable independently, so a synced file may vanish if its directory was not synced.
 
+mod file;
 mod inode;
+mod interception;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use self::inode::{Directory, Draw, Inode};
+pub use self::interception::{DiskChange, DiskFault, Interceptor};
+use self::{
+    file::{OpenInode, SimFile},
+    inode::{Directory, Draw, Inode},
+};
 use super::{Disk, File, Lock, Space};
 
 /// The disk of one simulated host; clones are the same disk.
@@ -41,6 +47,9 @@ struct World {
     syncs: u64,
     crash_after: Option<u64>,
     refused: Option<PathBuf>,
+    interceptor: Option<Interceptor>,
+    /// The open files, if deleted ones take space.
+    open: Option<Vec<Weak<OpenInode>>>,
 }
 
 impl SimDisk {
@@ -58,6 +67,8 @@ impl SimDisk {
             syncs: 0,
             crash_after: None,
             refused: None,
+            interceptor: None,
+            open: None,
         };
         SimDisk(Arc::new(SimDiskState { world: Mutex::new(world), released: Condvar::new() }))
     }
@@ -88,6 +99,21 @@ impl SimDisk {
     /// Limits the total size of all files. Growing beyond it fails with [`io::ErrorKind::StorageFull`].
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.world.lock().capacity = bytes;
+    }
+
+    /// Lets the files that are opened from now on keep their space after they are deleted, until they are closed.
+    pub fn count_deleted_files(&self) {
+        self.0.world.lock().open.get_or_insert_default();
+    }
+
+    /// The size of the files that are deleted and [still take space](SimDisk::count_deleted_files).
+    pub fn deleted_bytes(&self) -> u64 {
+        self.0.world.lock().deleted_bytes()
+    }
+
+    /// Shows every change and sync to `interceptor`, also after a crash. `None` ends that.
+    pub fn intercept(&self, interceptor: Option<Interceptor>) {
+        self.0.world.lock().interceptor = interceptor;
     }
 
     /// Makes the next sync of a file fail. The affected writes stay readable, but no later sync makes them durable.
@@ -156,10 +182,18 @@ impl World {
         self.life += 1;
         self.locks.clear();
         self.crash_after = None;
+        if let Some(open) = &mut self.open {
+            open.clear();
+        }
     }
 
-    /// Counts down to a scheduled crash. Called before each change and sync.
-    fn step(&mut self) -> io::Result<()> {
+    /// Asks the interceptor, and counts down to a scheduled crash. Called before each change and sync.
+    fn step(&mut self, change: DiskChange, path: &Path) -> io::Result<()> {
+        match self.interceptor.as_mut().and_then(|interceptor| interceptor(change, path)) {
+            Some(DiskFault::Error) => return Err(io::Error::other("simulated disk error")),
+            Some(DiskFault::PowerCut) => self.crash_after = Some(0),
+            None => {}
+        }
         match &mut self.crash_after {
             Some(0) => {
                 self.crash();
@@ -201,7 +235,15 @@ impl World {
     fn space(&self) -> Space {
         let Some(total) = self.capacity else { return Space { total: u64::MAX, free: u64::MAX } };
         let used: u64 = self.directories.values().map(Directory::bytes).sum();
-        Space { total, free: total.saturating_sub(used) }
+        Space { total, free: total.saturating_sub(used + self.deleted_bytes()) }
+    }
+
+    fn deleted_bytes(&self) -> u64 {
+        let open = self.open.iter().flatten().filter_map(Weak::upgrade);
+        let deleted = open.filter(|inode| !self.directories.values().any(|directory| directory.has(inode)));
+        let sizes: BTreeMap<_, u64> =
+            deleted.map(|inode| (Arc::as_ptr(&*inode), inode.lock().len())).collect();
+        sizes.values().sum()
     }
 
     fn check_room(&self, growth: u64) -> io::Result<()> {
@@ -225,16 +267,16 @@ impl Mount {
         if world.life == self.life { Ok(world) } else { Err(dead()) }
     }
 
-    fn change(&self) -> io::Result<MutexGuard<'_, World>> {
+    fn change(&self, change: DiskChange, path: &Path) -> io::Result<MutexGuard<'_, World>> {
         let mut world = self.world()?;
-        world.step()?;
+        world.step(change, path)?;
         Ok(world)
     }
 }
 
 impl Disk for Mount {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.change()?;
+        let mut world = self.change(DiskChange::Create, path)?;
         for ancestor in path.ancestors() {
             world.directories.entry(ancestor.to_owned()).or_default();
         }
@@ -254,34 +296,40 @@ impl Disk for Mount {
         let inode = match directory.get(&name) {
             Some(inode) => inode,
             None if create => {
-                world.step()?;
+                world.step(DiskChange::Create, path)?;
                 let (directory, name) = world.directory(path)?;
                 directory.create(name)
             }
             None => return Err(io::ErrorKind::NotFound.into()),
         };
+        let inode = Arc::new(inode);
+        if let Some(open) = &mut world.open {
+            open.retain(|inode| inode.strong_count() > 0);
+            open.push(Arc::downgrade(&inode));
+        }
         drop(world);
-        Ok(Box::new(SimFile { mount: Mount { shared: self.shared.clone(), life: self.life }, inode }))
+        let mount = Mount { shared: self.shared.clone(), life: self.life };
+        Ok(Box::new(SimFile { mount, path: path.to_owned(), inode }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         if from.parent() != to.parent() {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
-        let mut world = self.change()?;
+        let mut world = self.change(DiskChange::Rename, from)?;
         let (_, to) = world.directory(to)?;
         let (directory, from) = world.directory(from)?;
         directory.rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.change()?;
+        let mut world = self.change(DiskChange::Remove, path)?;
         let (directory, name) = world.directory(path)?;
         directory.remove(name)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.change()?;
+        let mut world = self.change(DiskChange::Sync, path)?;
         world.check_open(path)?;
         world.directories.get_mut(path).ok_or(io::ErrorKind::NotFound)?.sync();
         Ok(())
@@ -323,71 +371,6 @@ impl Drop for SimLock {
         if let Ok(mut world) = self.mount.world() {
             world.locks.remove(&self.path);
         }
-    }
-}
-
-struct SimFile {
-    mount: Mount,
-    inode: Arc<Mutex<Inode>>,
-}
-
-impl File for SimFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let _world = self.mount.world()?;
-        Ok(self.inode.lock().read(buffer, offset))
-    }
-
-    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let world = self.mount.change()?;
-        let growth = self.inode.lock().growth(offset + bytes.len() as u64);
-        let room = world.check_room(growth);
-        let mut inode = self.inode.lock();
-        if room.is_err() {
-            // Like a real disk, a full one still writes the part that fits within the file's current length.
-            let fits = inode.len().saturating_sub(offset).min(bytes.len() as u64) as usize;
-            inode.write(&bytes[..fits], offset);
-            return room;
-        }
-        inode.write(bytes, offset);
-        Ok(())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        let mut world = self.mount.change()?;
-        while world.syncs_held {
-            self.mount.shared.released.wait(&mut world);
-            if world.life != self.mount.life {
-                return Err(dead());
-            }
-        }
-        world.syncs += 1;
-        let fails = world.fails(&self.inode);
-        let mut inode = self.inode.lock();
-        if fails {
-            inode.fail_sync();
-            return Err(io::Error::other("simulated sync error"));
-        }
-        inode.sync();
-        Ok(())
-    }
-
-    fn drop_cached(&self) -> io::Result<()> {
-        let mut world = self.mount.world()?;
-        self.inode.lock().drop_cached(&mut world.draw);
-        Ok(())
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        let _world = self.mount.world()?;
-        Ok(self.inode.lock().len())
-    }
-
-    fn set_len(&self, length: u64) -> io::Result<()> {
-        let world = self.mount.change()?;
-        let growth = self.inode.lock().growth(length);
-        world.check_room(growth)?;
-        self.inode.lock().set_len(length);
-        Ok(())
     }
 }
 

@@ -184,6 +184,10 @@ impl Directory {
         self.current.values().map(|inode| inode.lock().len()).sum()
     }
 
+    pub(super) fn has(&self, inode: &Arc<Mutex<Inode>>) -> bool {
+        self.current.values().any(|named| Arc::ptr_eq(named, inode))
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<Arc<Mutex<Inode>>> {
         self.current.get(name).cloned()
     }
