@@ -6,6 +6,42 @@
 #[cfg(feature = "sim")]
 thread_local! {
     static IS_ACTIVE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    static SCHEDULER: std::cell::OnceCell<Scheduler> = const { std::cell::OnceCell::new() };
+}
+
+/// A step of a replica that waits for a disk or a thread on a machine, and takes no time in a simulation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    /// Applying an entry.
+    Apply,
+    /// Reading the rows that were chosen for an entry.
+    Fetch,
+    /// Writing the first chunk of a snapshot that has begun.
+    SnapshotWalk,
+    /// Installing a snapshot whose chunks are written.
+    SnapshotCommit,
+    /// Reading a block of a snapshot for another replica.
+    TransferBlock,
+}
+
+/// Gives the future for which a step of a shard has to wait on the calling host, if any.
+#[cfg(feature = "sim")]
+pub type Scheduler = Box<dyn Fn(u32, Step) -> Option<std::pin::Pin<Box<dyn Future<Output = ()> + Send>>>>;
+
+/// Lets `scheduler` delay the steps of the calling thread's simulation. Only the first call has an effect.
+#[cfg(feature = "sim")]
+pub fn schedule_with(scheduler: Scheduler) {
+    SCHEDULER.with(|known| _ = known.get_or_init(|| scheduler));
+}
+
+/// Waits until the simulation lets a step of a shard begin. Returns at once on a machine.
+#[inline]
+#[cfg_attr(not(feature = "sim"), expect(unused_variables, reason = "only a simulation has a scheduler"))]
+pub async fn before(step: Step, shard: u32) {
+    #[cfg(feature = "sim")]
+    if let Some(delay) = SCHEDULER.with(|scheduler| scheduler.get()?(shard, step)) {
+        delay.await;
+    }
 }
 
 /// Makes the calling thread a simulation for the rest of its life, with random numbers that follow from `seed`.

@@ -3,7 +3,10 @@
 use std::io;
 
 use bytes::BytesMut;
-use meridian_rt::blocking::{has_threads, offload};
+use meridian_rt::{
+    blocking::{has_threads, offload},
+    simulation::{self, Step},
+};
 use meridian_storage::SnapshotWriter;
 use parking_lot::Mutex;
 
@@ -61,9 +64,11 @@ impl SnapshotBuilder {
             })
             .await?
         } else {
+            simulation::before(Step::SnapshotWalk, self.store.group).await;
             while blocks.write(&mut writer, source.as_mut())? {
                 tokio::task::yield_now().await;
             }
+            simulation::before(Step::SnapshotCommit, self.store.group).await;
             source.finish(writer)?
         };
         tracing::info!(shard = self.store.group, bytes = file.bytes(), meta = %self.meta, "snapshot written");

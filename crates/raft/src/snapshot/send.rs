@@ -8,6 +8,7 @@ use meridian_proto::raft as pb;
 use meridian_rt::{
     blocking::{self, offload},
     clock::Instant,
+    simulation::{self, Step},
 };
 use meridian_storage::{SnapshotFile, SnapshotReader};
 use openraft::{errors::StreamingError, raft::SnapshotResponse};
@@ -170,6 +171,7 @@ impl Blocks {
 }
 
 struct SnapshotTransfer {
+    shard: u32,
     blocks: Option<Blocks>,
     progress: Arc<ApplyProgress>,
     /// The header, until it is sent.
@@ -188,6 +190,7 @@ fn throttled(
     bytes_per_second: u64,
 ) -> impl Stream<Item = pb::SnapshotChunk> + Send + 'static {
     let sending = SnapshotTransfer {
+        shard: offer.shard,
         blocks: Some(blocks),
         progress,
         offer: Some(offer),
@@ -224,6 +227,7 @@ impl SnapshotTransfer {
     /// incomplete.
     async fn read(&mut self) -> Option<Block> {
         let mut blocks = self.blocks.take()?;
+        simulation::before(Step::TransferBlock, self.shard).await;
         let (blocks, block) = offload(move || {
             let block = blocks.next();
             (blocks, block)
