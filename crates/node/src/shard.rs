@@ -175,7 +175,7 @@ impl Shard {
     }
 
     /// Runs `look` on the applied state; `None` if a long command holds it.
-    pub(crate) fn try_with_engine<R>(&self, look: impl FnOnce(&meridian_engine::Engine) -> R) -> Option<R> {
+    pub fn try_with_engine<R>(&self, look: impl FnOnce(&meridian_engine::Engine) -> R) -> Option<R> {
         self.state.try_with_engine(look)
     }
 
