@@ -50,6 +50,7 @@ pub use cache::{CacheTerms, CacheUse};
 pub(crate) use cursor::{KeyName, SlotKeys, Visited};
 pub(crate) use expiry::{Due, Dues, ExpiryEntry, ExpiryIndex, KEYS, PARTS, dues};
 pub(crate) use own::{Counts, OwnSettings};
+pub use place::narrow_hashes;
 pub(crate) use place::{KeyLocation, Placing};
 pub(crate) use prefetch::{LocatedKeys, prefetch_keys};
 pub(crate) use reader::Reader;

@@ -71,7 +71,7 @@ pub use indexes::{
     Version, check_json_paths,
 };
 pub use key_watch::is_resent;
-pub use keyspace::{CacheTerms, CacheUse, MovingBytes, Size};
+pub use keyspace::{CacheTerms, CacheUse, MovingBytes, Size, narrow_hashes};
 pub use lazy_free::LazyFree;
 pub use meridian_script::sha1_hex;
 pub use observer::{Observed, Observer};

@@ -3,8 +3,21 @@
 //! The hash is SipHash-1-3, keyed with the shard's seed. Clients therefore cannot force collisions, and tables have
 //! the same order on every replica. The hash is never 0, which marks a vacant bucket.
 
+use std::cell::Cell;
+
 use meridian_topology::{Slot, slot_of};
 use siphasher::sip::SipHasher13;
+
+thread_local! {
+    /// The bits of a hash that are used, in a build with debug assertions.
+    static HASH_MASK: Cell<u32> = const { Cell::new(u32::MAX) };
+}
+
+/// Keeps only the highest `bits` of each hash on the calling thread, so that a test's keys share locations. Call it before any
+/// key is stored. It has no effect in a build without debug assertions.
+pub fn narrow_hashes(bits: u32) {
+    HASH_MASK.set(!u32::MAX.unbounded_shr(bits));
+}
 
 /// Slot and hash of one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +55,7 @@ impl Placing {
 
     pub(crate) fn of(&self, key: &[u8]) -> KeyLocation {
         let hash = (self.hasher.hash(key) >> 32) as u32;
+        let hash = if cfg!(debug_assertions) { hash & HASH_MASK.get() } else { hash };
         KeyLocation { slot: slot_of(key), hash: hash.max(1) }
     }
 }
