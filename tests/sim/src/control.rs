@@ -17,6 +17,7 @@ mod remedies;
 mod restores;
 mod scaling;
 mod scenario;
+mod spilling;
 mod strikes;
 mod world;
 mod writer;
@@ -48,6 +49,7 @@ pub use restores::{
     power::{FIRST_SEED as FIRST_POWER_SEED, FIRST_SWEEP_SEED},
 };
 use scenario::{Action, Scenario};
+pub use spilling::{FIRST_SEED as FIRST_SPILLING_SEED, Schedule as SpillingSchedule};
 use strikes::Strikes;
 use world::World;
 
@@ -98,6 +100,7 @@ impl fmt::Display for Outcome {
 /// Runs the scenario of a seed.
 pub fn run(seed: u64) -> Outcome {
     let scenario = match seed {
+        FIRST_SPILLING_SEED.. => spilling::scenario(seed),
         FIRST_REGIONS_SEED.. => regions::scenario(seed),
         FIRST_QUIET_SEED.. => quiet::scenario(seed),
         FIRST_LARGE_SEED.. => Scenario::large(seed),
@@ -156,6 +159,9 @@ impl Driver {
         }
         match &world.restores {
             Some(shared) => sim.client(OPERATOR, restores::work(Arc::clone(&world), Arc::clone(shared))),
+            None if scenario.seed >= FIRST_SPILLING_SEED => {
+                sim.client(OPERATOR, spilling::work(Arc::clone(&world)))
+            }
             None if scenario.seed >= FIRST_REGIONS_SEED => {
                 sim.client(OPERATOR, regions::work(Arc::clone(&world)))
             }

@@ -122,9 +122,18 @@ impl Connection {
 
     /// Connects, and sends a login to the database of [`tenant`].
     pub(crate) async fn of_tenant() -> io::Result<Connection> {
+        Connection::greeting(call(["HELLO", "3", "AUTH", TENANT, "any"])).await
+    }
+
+    /// Connects as the user who may change the cluster's settings.
+    pub(crate) async fn of_default_user() -> io::Result<Connection> {
+        Connection::greeting(call(["HELLO", "3"])).await
+    }
+
+    async fn greeting(hello: Call) -> io::Result<Connection> {
         let transport = Transport::Socket(TcpStream::connect(ADDRESS).await?);
         let mut connection = Connection { transport, received: BytesMut::new(), attempt: None };
-        connection.send(&[call(["HELLO", "3", "AUTH", TENANT, "any"])]).await?;
+        connection.send(&[hello]).await?;
         match connection.receive().await? {
             Value::Error(text) => Err(io::Error::other(text.to_string())),
             _ => Ok(connection),

@@ -1,7 +1,8 @@
 //! Runs seeds, each in a process of its own: those asked for, and those that once failed.
 //!
 //! `MERIDIAN_SIM_SEEDS` is how many, `MERIDIAN_SIM_FIRST` the first of them. Several seeds bring as many scenarios of the
-//! control plane, of power failures, of ambushes and combined ones along, and fewer of point-in-time restore, search and transactions over shards.
+//! control plane, of power failures, of ambushes and combined ones along, and fewer of point-in-time restore, search, transactions over shards
+//! and keys on disk.
 
 use std::{
     fs, io,
@@ -20,9 +21,10 @@ use meridian_tests_sim::{
     AMBUSH_SEEDS, FIRST_CROSS_SHARD_SEED, SEARCH_SEEDS,
     control::{
         FIRST_COMBINED_SEED, FIRST_LARGE_SEED, FIRST_POWER_SEED, FIRST_QUIET_SEED, FIRST_REGIONS_SEED,
-        FIRST_RESTORE_SEED, FIRST_SEED, FIRST_SPREAD_SEED, FIRST_SWEEP_SEED,
+        FIRST_RESTORE_SEED, FIRST_SEED, FIRST_SPREAD_SEED, FIRST_SWEEP_SEED, SpillingSchedule,
     },
 };
+use strum::VariantArray;
 
 /// Seeds that run unless told otherwise.
 const SEEDS: u64 = 2;
@@ -36,6 +38,8 @@ const SEEDS_PER_CROSS_SHARD: u64 = 3;
 const SEEDS_PER_SEARCH: u64 = 4;
 /// As many, for the scenario in which nothing may happen.
 const SEEDS_PER_QUIET: u64 = 10;
+/// As many, for two runs of each schedule with keys on disk, which are aimed at different caches.
+const SEEDS_PER_SPILLING: u64 = 10;
 /// A run takes seconds, or minutes on the largest cluster. One that takes so long goes in circles without simulated time passing.
 const LIMIT: Duration = Duration::from_secs(1200);
 
@@ -151,6 +155,11 @@ fn requested_seeds() -> Vec<u64> {
         seeds.extend((FIRST_REGIONS_SEED + first..).take(count.div_ceil(SEEDS_PER_QUIET) as usize));
         seeds.extend((FIRST_SPREAD_SEED + first..).take(2 * count.div_ceil(SEEDS_PER_QUIET) as usize));
         seeds.extend((FIRST_RESTORE_SEED + first..).take(count.div_ceil(SEEDS_PER_RESTORE) as usize));
+        for schedule in SpillingSchedule::VARIANTS {
+            seeds.extend(
+                (schedule.first_seed() + first..).take(2 * count.div_ceil(SEEDS_PER_SPILLING) as usize),
+            );
+        }
     }
     seeds
 }
@@ -162,7 +171,9 @@ fn seeds_hold_and_repeat() {
     let is_short = variable("MERIDIAN_SIM_SEEDS").unwrap_or(SEEDS) < TWICE_EVERY;
     let twice = |seed: u64| {
         if is_short {
-            seed == seeds[0] || seed == FIRST_COMBINED_SEED
+            seed == seeds[0]
+                || seed == FIRST_COMBINED_SEED
+                || seed == SpillingSchedule::DelayedFetch.first_seed()
         } else {
             seed.is_multiple_of(TWICE_EVERY)
         }

@@ -12,8 +12,9 @@ use meridian_storage::OpenError;
 use meridian_topology::{ClusterSetting, ClusterSettings, NodeId, Zone};
 
 use super::{
-    comparisons,
+    comparisons, regions,
     scenario::{Action, region},
+    spilling,
     world::World,
 };
 use crate::{
@@ -31,8 +32,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Lives until the simulation ends it.
 pub(super) async fn live(world: Arc<World>, host: NodeId) -> turmoil::Result {
     world.skews[&host].use_here();
+    world.gates.enter(host);
+    let mut options = options(&world, host);
+    if world.scenario.seed >= spilling::FIRST_SEED {
+        spilling::configure(world.scenario.seed, host, &mut options);
+    }
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
-    let next = match Node::start(options(&world, host), listener).await {
+    let next = match Node::start(options, listener).await {
         Ok(node) => match Box::pin(serve(&world, host, &node)).await {
             // The power goes after a graceful stop.
             next @ Action::CutPower(_) => {
@@ -78,7 +84,9 @@ async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
         restores.attach(&member);
     }
     if world.scenario.seed >= super::FIRST_REGIONS_SEED {
-        tokio::spawn(super::regions::serve_clients(world.clients.clone(), host, Arc::clone(&member)));
+        let is_spilling = world.scenario.seed >= spilling::FIRST_SEED;
+        let deadline = if is_spilling { spilling::COMMAND_TIMEOUT } else { regions::TIMEOUT };
+        tokio::spawn(regions::serve_clients(world.clients.clone(), host, Arc::clone(&member), deadline));
     }
     let mut stopping = world.stopping.subscribe();
     tokio::select! {

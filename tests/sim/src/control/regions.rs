@@ -44,7 +44,7 @@ const FAR: NodeId = NodeId(3);
 /// The round trips from the home to the other regions and between those, in milliseconds.
 const ROUND_TRIPS_MS: [u64; 3] = [90, 160, 210];
 const DATABASE: &str = "shop";
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// Long enough for every link to be measured again.
 const SETTLING_TIME: Duration = Duration::from_secs(12);
 
@@ -64,10 +64,14 @@ fn delays([near, far, between]: [u64; 3]) -> [Action; 3] {
 }
 
 /// Runs a host's proxy, and the clients that the operator gives it.
-pub(super) async fn serve_clients(pending: PendingClients, host: NodeId, member: Arc<Member>) {
+pub(super) async fn serve_clients(
+    pending: PendingClients,
+    host: NodeId,
+    member: Arc<Member>,
+    deadline: Duration,
+) {
     let local = Some(LocalNode { id: member.id, replicas: Arc::clone(&member.shards) as _ });
-    let router =
-        Router::new(RouterOptions { map: member.map(), local, dialer: Dialer::direct(), deadline: TIMEOUT });
+    let router = Router::new(RouterOptions { map: member.map(), local, dialer: Dialer::direct(), deadline });
     proxy::start(&router).await;
     loop {
         for client in pending.lock().remove(&host).unwrap_or_default() {
@@ -78,7 +82,7 @@ pub(super) async fn serve_clients(pending: PendingClients, host: NodeId, member:
 }
 
 /// Starts a client on a host. The returned future waits for its result.
-fn run_on<T: Send + 'static, F: Future<Output = io::Result<T>> + Send + 'static>(
+pub(super) fn run_on<T: Send + 'static, F: Future<Output = io::Result<T>> + Send + 'static>(
     world: &World,
     host: NodeId,
     client: F,

@@ -111,7 +111,8 @@ impl Scenario {
     /// All machines, the spare ones last.
     pub(super) fn hosts(&self) -> impl Iterator<Item = NodeId> + use<> {
         // Every host costs time in each step, and only remedies add nodes.
-        (1..=self.nodes + if self.restores.is_some() { 0 } else { SPARES }).map(NodeId)
+        let has_spares = self.restores.is_none() && self.seed < super::FIRST_SPILLING_SEED;
+        (1..=self.nodes + if has_spares { SPARES } else { 0 }).map(NodeId)
     }
 
     /// Whether a process counts usage, and is cut off for days.

@@ -53,6 +53,8 @@ pub(super) struct World {
     pub(super) summary: Mutex<Option<String>>,
     /// The clients that wait to be started beside each host's proxy.
     pub(super) clients: super::regions::PendingClients,
+    /// The steps of replicas that a schedule holds.
+    pub(super) gates: super::spilling::Gates,
     disks: SimDisks,
 }
 
@@ -64,6 +66,7 @@ impl World {
             restores: scenario.restores.clone().map(shared),
             summary: Mutex::default(),
             clients: Default::default(),
+            gates: Default::default(),
             trace,
             skews: scenario.hosts().map(|host| (host, Skew::default())).collect(),
             members: Mutex::default(),
