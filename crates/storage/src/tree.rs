@@ -84,6 +84,15 @@ impl TreeFolder {
         Ok(trees.filter(|name| name.starts_with(&prefix)).map(str::to_owned).collect())
     }
 
+    /// Deletes the headers of a group that a crash has left under their temporary names. They have no rows yet.
+    pub(crate) fn remove_unfinished(&self, group: u32) -> io::Result<()> {
+        let prefix = format!("{group:010}-");
+        let ending = format!("{HEADER_ENDING}.next");
+        let files = names(&*self.disk, &self.path)?;
+        let mut unfinished = files.iter().filter(|name| name.starts_with(&prefix) && name.ends_with(&ending));
+        unfinished.try_for_each(|name| self.disk.remove(&self.path.join(name)))
+    }
+
     /// Deletes a tree. Its header goes last, so that no rows are left without one.
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         if self.disk.is_simulated() {

@@ -27,6 +27,7 @@ impl Snapshots {
         *state = State::default();
         let health = Health::default();
         *trees.shown.lock() = Shown { health: health.clone(), ..Shown::default() };
+        self.tree_folder().remove_unfinished(group)?;
         let mut stamped = Vec::new();
         let mut has_damage = false;
         for name in self.tree_folder().trees_of(group)? {
