@@ -10,7 +10,7 @@ use meridian_rt::simulation::Step;
 use meridian_topology::{NodeId, ShardId, SlotRange};
 use tokio::time::{Instant, sleep};
 
-use super::{DATABASE, HOSTS, ROOMY, Run, SPILLING, check, gates::Hold};
+use super::{DATABASE, HOSTS, ROOMY, Run, SPILLING, Schedule, check, gates::Hold};
 use crate::{
     control::{TICK, regions::run_on, scenario::Action},
     invariants::Violation,
@@ -35,6 +35,7 @@ impl Run {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < deadline {
             sleep(TICK).await;
+            self.check_voters()?;
             if holds() {
                 self.world.note(what);
                 return Ok(());
@@ -46,6 +47,15 @@ impl Run {
             format!("\nhost {host}: {state:?}")
         });
         Err(Violation::new(what, format!("not within {WAIT_TIMEOUT:?}{}", states.concat())))
+    }
+
+    /// A replica that has lost its state leaves the group and is rebuilt, which no comparison would show afterwards.
+    fn check_voters(&self) -> Result<(), Violation> {
+        let may_lose_one = Schedule::of(self.world.scenario.seed) == Schedule::DamagedRow;
+        match self.status(ROOMY).filter(|status| status.voters.len() < HOSTS.len() && !may_lose_one) {
+            Some(status) => Err(Violation::new("only damage costs a replica", format!("{status:?}"))),
+            None => Ok(()),
+        }
     }
 
     /// Repeats a request until it succeeds.
