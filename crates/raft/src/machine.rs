@@ -18,7 +18,11 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt, future::BoxFuture};
-use meridian_rt::{blocking::offload, clock::Instant};
+use meridian_rt::{
+    blocking::offload,
+    clock::Instant,
+    simulation::{self, Step},
+};
 use meridian_storage::{SnapshotFile, SnapshotWriter};
 use meridian_topology::{DatabaseId, Format, OwnedBytes};
 use openraft::{
@@ -255,6 +259,7 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
         let mut running_since = Instant::now();
         let mut read_ahead = Vec::new().into_iter();
         while let Some((entry, responder)) = entries.try_next().await? {
+            simulation::before(Step::Apply, self.snapshots.group()).await;
             if self.is_closed() {
                 // openraft expects the stream to be consumed.
                 continue;

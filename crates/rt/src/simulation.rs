@@ -44,6 +44,14 @@ pub async fn before(step: Step, shard: u32) {
     }
 }
 
+/// Lets every fourth read of a simulated disk take a few milliseconds, so that others overtake it. Returns at once on a machine.
+#[inline]
+pub async fn disk_latency() {
+    if is_active() && crate::random::next_u64().is_multiple_of(4) {
+        tokio::time::sleep(std::time::Duration::from_millis(crate::random::next_u64() % 4)).await;
+    }
+}
+
 /// Makes the calling thread a simulation for the rest of its life, with random numbers that follow from `seed`.
 ///
 /// That includes the code between the steps of the hosts, which must not see the machine's clock either.

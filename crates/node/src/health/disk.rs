@@ -97,7 +97,7 @@ pub(crate) async fn watch(member: Arc<Member>) {
         }
         if cramped && !has_failed {
             for shard in member.shards.all() {
-                shard.state().end_readings().await;
+                shard.state().end_readings();
             }
             compactor.poll(&member);
         }

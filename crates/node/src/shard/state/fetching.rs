@@ -6,7 +6,11 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use meridian_engine::{Engine, Fetch, FetchedRows};
-use meridian_rt::{blocking, clock::Instant};
+use meridian_rt::{
+    blocking,
+    clock::Instant,
+    simulation::{self, Step},
+};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -59,6 +63,9 @@ async fn run(
     let bytes_max = bytes_max / parts.len();
     let read = async |part: Fetch| {
         let _turn = cache.turns.take(user).await;
+        if let DiskUser::Reads(_) = user {
+            simulation::disk_latency().await;
+        }
         let (rows, reading) = blocking::offload(move || {
             let begun = Instant::now();
             (part.run(value_bytes_max, bytes_max), begun.elapsed())
@@ -127,8 +134,9 @@ impl ShardState {
         // The log must not wait for the engine.
         let Some(state) = self.engine.read_now() else { return };
         let fetch = state.engine.plan_fetch_for_entry(payload).map(|fetch| {
-            let cache = Arc::clone(&spill.cache);
+            let (cache, shard) = (Arc::clone(&spill.cache), self.shard.0);
             tokio::spawn(async move {
+                simulation::before(Step::Fetch, shard).await;
                 run(&cache, DiskUser::Log, fetch, SHARED_VALUE_BYTES_MAX, AHEAD_BYTES_MAX).await
             })
         });

@@ -152,17 +152,18 @@ impl ShardState {
     }
 
     /// Ends the backups, exports and checks that keep replaced files of the tree on a disk that is nearly full.
-    pub(crate) async fn end_readings(self: &Arc<Self>) {
-        if self.spilled().is_some() {
-            let state = Arc::clone(self);
-            blocking::offload(move || {
-                let ended = state.engine.write().engine.end_readings();
-                if !ended.is_empty() {
-                    tracing::warn!(shard = %state.shard, "the disk is nearly full: a backup, export or check is given up");
-                }
-            })
-            .await;
+    pub(crate) fn end_readings(self: &Arc<Self>) {
+        // The caller polls, so during a long command it would take a thread each time.
+        if self.spilled().is_none() || self.engine.read_now().is_none() {
+            return;
         }
+        let state = Arc::clone(self);
+        tokio::spawn(blocking::offload(move || {
+            let ended = state.engine.write().engine.end_readings();
+            if !ended.is_empty() {
+                tracing::warn!(shard = %state.shard, "the disk is nearly full: a backup, export or check is given up");
+            }
+        }));
     }
 
     /// The bytes of disk that the next checkpoints and a merge may need; 0 without a tree.
