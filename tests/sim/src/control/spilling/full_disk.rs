@@ -18,8 +18,9 @@ use crate::invariants::Violation;
 const KEYS: usize = 96;
 const VALUE_BYTES: usize = 60 << 10;
 const DATA_BYTES: u64 = (KEYS * VALUE_BYTES) as u64;
-/// A disk counts as full when only a quarter is free. The simulated tree needs that much, because a commit copies all of it.
-const CAPACITY_BYTES: u64 = 48 << 20;
+/// A disk counts as full when only a quarter is free. That must hold the writes that a follower takes until another is full
+/// too, and a copy of its whole tree: unlike the real one, the simulated tree needs that for every commit.
+const CAPACITY_BYTES: u64 = 128 << 20;
 const RESERVE_BYTES: u64 = CAPACITY_BYTES / 4;
 /// What a follower's disk takes before it is full.
 const ROOM_BYTES: u64 = 1 << 20;
