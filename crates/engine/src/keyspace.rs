@@ -16,6 +16,7 @@ mod loans;
 mod own;
 mod place;
 mod prefetch;
+mod probation;
 mod reader;
 mod reclaim;
 mod scratch;

@@ -40,6 +40,13 @@ impl ReplyError {
         ))
     }
 
+    /// A string or a filter would grow beyond the size that a node can load.
+    pub fn value_too_large(limit: usize) -> ReplyError {
+        ReplyError::from_text(format!(
+            "OOM the value would exceed the limit of {limit} bytes (an eighth of maxmemory): divide it into several keys"
+        ))
+    }
+
     /// The blocked commands of a database would keep more than `limit` bytes on a shard.
     pub fn too_much_blocked(limit: usize) -> ReplyError {
         ReplyError::from_text(format!(

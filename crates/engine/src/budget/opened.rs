@@ -103,6 +103,20 @@ impl Meter {
         *command = OpenedByCommand { number: command.number + 1, ..OpenedByCommand::default() };
     }
 
+    /// Checks that a string or a filter may grow to this size, which is known beforehand.
+    ///
+    /// # Errors
+    /// Fails if that exceeds the limit for one value.
+    #[inline]
+    pub(crate) fn allow_size(&self, bytes: usize) -> Result<(), ReplyError> {
+        let limit = self.limits().opened.max(super::MEMORY_MIN);
+        if bytes > limit {
+            Err(self.refuse(Limit::Opened, ReplyError::value_too_large(limit)))
+        } else {
+            Ok(())
+        }
+    }
+
     /// Charges the value of a key that the command is about to use, if such values are counted. Returns its bytes, or 0.
     ///
     /// # Errors
@@ -122,22 +136,25 @@ impl Meter {
 }
 
 /// The position among its keys of the collection to which a command may add elements.
-fn growing_key(command: EngineCommand) -> Option<usize> {
+fn growing_key(command: EngineCommand, args: Args<'_>) -> Option<usize> {
     use Group as G;
     let spec = command.spec();
     let is_of_collection = matches!(
         spec.group,
         G::List | G::Set | G::SortedSet | G::Hash | G::Stream | G::Geo | G::Array | G::Json
     );
-    // A blocked client is always served.
     let adds = spec.flags.contains(Flags::DENYOOM) && !spec.flags.contains(Flags::BLOCKING);
     match command {
         C::Lmove | C::Lmovem | C::Rpoplpush | C::Smove | C::Zmove | C::Zmovemember => Some(1),
+        C::Blmove | C::Blmovem | C::Brpoplpush => Some(1),
         // It is how a stream that is too large gets a consumer.
         C::XgroupCreate | C::XgroupCreateconsumer => None,
         // These replace their target, which may be how it shrinks.
         C::Georadius | C::Georadiusbymember => None,
-        _ if spec.name.ends_with("store") => None,
+        // So do these, unless the target is a source too.
+        _ if spec.name.ends_with("STORE") && is_of_collection => {
+            args.iter().skip(1).any(|arg| Some(arg) == args.get(0)).then_some(0)
+        }
         _ => (is_of_collection && adds).then_some(0),
     }
 }
@@ -169,7 +186,7 @@ pub(super) fn admit(
         };
         let bytes = meter.open(reader, reader.db_index(), key)?;
         let limit = meter.limits().opened;
-        if bytes > limit && growing_key(command) == Some(place) {
+        if bytes > limit && growing_key(command, args) == Some(place) {
             return Err(meter.refuse(Limit::Opened, ReplyError::collection_too_large(limit)));
         }
         Ok(bytes > 0)

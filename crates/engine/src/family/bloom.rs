@@ -52,6 +52,7 @@ impl FilterOptions {
 
 /// Charges for a filter that grows to `bytes`. All of them count, so that one RESTORE can afford the filter too.
 fn pay_size(meter: &Meter, bytes: u64) -> Outcome {
+    meter.allow_size(bytes as usize)?;
     meter.grow(bytes as usize)?;
     meter.spend(bytes as usize / 32)
 }

@@ -3,8 +3,8 @@
 //! Only databases without an eviction policy leave memory, because eviction samples the resident keys. A spilled database that
 //! gets a policy is loaded again, if it fits.
 //!
-//! Keys in recent use leave only the database with the most clean bytes, so a tenant that scans displaces its own keys once it
-//! has more than its neighbours. Stale keys leave every database.
+//! Stale keys leave every database. So do those that were read once, as by a tenant that scans, while they take more than a
+//! tenth of the memory. Keys in repeated use leave only the database with the most clean bytes.
 
 use std::{
     cmp::Reverse,
@@ -17,6 +17,7 @@ use meridian_command::settings::eviction::Policy;
 use super::{
     Database, KeyLocation, Store, StoreContext,
     cold::{KEY_BYTES, local},
+    probation::{Admitted, Probation},
 };
 use crate::spill::View;
 
@@ -24,6 +25,8 @@ use crate::spill::View;
 const WINDOW: usize = 32;
 /// A key is stale after this many seconds without an access.
 const STALE_S: u32 = 60;
+/// The keys on probation may take one part in so many of the memory, so that they get the time to be used again.
+const PROBATION_PARTS: usize = 10;
 
 /// The memory of a replica's keys, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, AddAssign, SubAssign)]
@@ -43,7 +46,7 @@ pub struct CacheUse {
 /// The node's terms for evicting keys from the key cache of a spilled replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheTerms {
-    /// Another replica has more clean keys, so this one drops only stale keys.
+    /// Another replica has more clean keys, so this one drops only stale keys and those that were read once.
     pub keeps_recent: bool,
     /// The databases that must stay in memory fit into it.
     pub has_room_to_return: bool,
@@ -88,6 +91,7 @@ pub(super) struct Spill {
     /// The database at which the search for stale keys goes on.
     turn: u32,
     terms: CacheTerms,
+    pub(super) probation: Probation,
 }
 
 impl Database {
@@ -143,6 +147,7 @@ impl Store {
             hands: BTreeMap::new(),
             turn: 0,
             terms: CacheTerms { keeps_recent: false, has_room_to_return: true },
+            probation: Probation::default(),
         }));
         self.count_cache();
     }
@@ -248,11 +253,7 @@ impl Store {
     pub(crate) fn trim_cache(&mut self, bytes_max: usize, looks_max: usize, now_ms: u64) {
         debug_assert!(self.shared.trial.is_none(), "a trial's stand-ins must stay in their tables");
         for id in self.view().map(View::take_borrowers).unwrap_or_default() {
-            for (_, keyspace) in self.databases.get_mut(&id).into_iter().flat_map(Database::all_keyspaces_mut)
-            {
-                keyspace.admit_loans();
-            }
-            self.count_cache_of(id);
+            self.admit_loans_of(id);
         }
         let mut looks = 0;
         while looks < looks_max && (self.drop_idle(bytes_max, now_ms) || self.load_returning()) {
@@ -260,7 +261,45 @@ impl Store {
         }
     }
 
-    /// Drops some stale keys of the next database, and the idlest of the largest. Returns false if no more need to be dropped, or
+    fn admit_loans_of(&mut self, id: u32) {
+        let (Some(spill), Some(database)) = (&mut self.shared.spill, self.databases.get_mut(&id)) else {
+            return;
+        };
+        // The others have left memory in another way by now.
+        while spill.probation.pop_beyond(spill.total.resident).is_some() {}
+        for (db_index, keyspace) in database.all_keyspaces_mut() {
+            keyspace.admit_loans(|place, used, bytes| {
+                spill.probation.push(Admitted { database: id, db_index, place, used, bytes })
+            });
+        }
+        self.count_cache_of(id);
+    }
+
+    /// Ends the probation of some keys, and drops those that were not used again. Returns false if none was due.
+    fn drop_read_once(&mut self) -> bool {
+        let Some(spill) = &mut self.shared.spill else { return false };
+        let kept = spill.total.resident / PROBATION_PARTS;
+        let mut databases = BTreeSet::new();
+        for oldest in std::iter::from_fn(|| spill.probation.pop_beyond(kept)).take(WINDOW) {
+            databases.insert(oldest.database);
+            let database = self
+                .databases
+                .get_mut(&oldest.database)
+                .filter(|_| !spill.returning.contains_key(&oldest.database));
+            if let Some(keyspace) = database.and_then(|database| database.keyspace_mut(oldest.db_index))
+                && keyspace.is_clean(oldest.place)
+                && keyspace.in_table(oldest.place).next().is_some_and(|first| first.used() == oldest.used)
+            {
+                keyspace.unload(oldest.place, &mut self.shared.lazy_free);
+            }
+        }
+        for id in &databases {
+            self.count_cache_of(*id);
+        }
+        !databases.is_empty()
+    }
+
+    /// Drops some stale keys of the next database, or else keys that were read once, or else the idlest of the largest. Returns false if no more need to be dropped, or
     /// can be.
     fn drop_idle(&mut self, bytes_max: usize, now_ms: u64) -> bool {
         let Some(spill) = &mut self.shared.spill else { return false };
@@ -270,14 +309,17 @@ impl Store {
             return false;
         };
         spill.turn = next.wrapping_add(1);
-        if spill.terms.keeps_recent {
-            return self.move_hand(next, Victims::Stale, now_ms) > 0;
-        }
         let victims = if excess >= spill.total.clean { Victims::All } else { Victims::Idlest };
-        if next == largest || self.move_hand(next, Victims::Stale, now_ms) == 0 {
+        let (keeps_recent, hand) = (spill.terms.keeps_recent, spill.hands.get(&largest).copied());
+        if self.move_hand(next, Victims::Stale, now_ms) > 0 || self.drop_read_once() {
+            return true;
+        }
+        if !keeps_recent && let Some(spill) = &mut self.shared.spill {
+            // The search for stale keys must not make this hand skip every other window.
+            spill.hands.insert(largest, hand.unwrap_or_default());
             self.move_hand(largest, victims, now_ms);
         }
-        true
+        !keeps_recent
     }
 
     /// Moves a database's hand over one window, and drops some of its clean keys. Returns how many.

@@ -160,9 +160,17 @@ impl Keyspace {
         }
     }
 
-    /// The expiry times of a key, at a [glance](Keyspace::glance); `None` if it is absent.
+    /// The expiry times of a key; `None` if it is absent. It keeps no cold value in memory, and reads no large one.
     pub(super) fn dues_of(&self, place: KeyLocation, key: &[u8]) -> Option<Dues> {
-        self.glance(place, key, dues)
+        let Some(cold) = self.cold_at(place).filter(|cold| cold.loans.cell(place).get().is_none()) else {
+            return self.get(place, key).map(dues);
+        };
+        cold.view.note_unforeseen(cold.database);
+        let row = cold.view.row(cold.space, place)?;
+        match row.outline() {
+            Some(outline) => (outline.name == key).then_some(outline.dues),
+            None => row.load().records.iter().find(|record| record.key() == key).map(dues),
+        }
     }
 
     /// Whether only the tree knows the keys at a location.
@@ -208,11 +216,14 @@ impl Keyspace {
         true
     }
 
-    /// Moves the loans into the tables.
-    pub(super) fn admit_loans(&mut self) {
+    /// Moves the loans into the tables, and names each to `admitted` with its last use and its bytes.
+    pub(super) fn admit_loans(&mut self, mut admitted: impl FnMut(KeyLocation, u32, usize)) {
         let Some(cold) = &mut self.cold else { return };
         for (place, loan) in cold.loans.drain() {
-            if !loan.records.is_empty() && self.cold_at(place).is_some() {
+            if let Some(first) = loan.records.first()
+                && self.cold_at(place).is_some()
+            {
+                admitted(place, first.used(), loan.bytes + KEY_BYTES);
                 self.admit(place, loan);
             }
         }

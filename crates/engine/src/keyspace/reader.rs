@@ -342,6 +342,12 @@ impl<'a> Reader<'a> {
         self.database?.stored(db_index, self.shared.placing.of(key), key)
     }
 
+    /// Whether a key is stored, and it or a part of it is due. A cold key stays on disk, so this suits any number of keys.
+    pub(crate) fn is_due(&self, key: &[u8]) -> bool {
+        let dues = self.keyspace().and_then(|keyspace| keyspace.dues_of(self.shared.placing.of(key), key));
+        dues.into_iter().flatten().flatten().any(|at_ms| at_ms <= self.now_ms.max(self.entry_ms))
+    }
+
     /// Like [`Reader::stored`], with the identity under which the key counts as [opened](crate::budget::opened).
     pub(crate) fn identified(&self, db_index: u8, key: &[u8]) -> Option<(Identity, &'a StoredKey)> {
         let place = self.shared.placing.of(key);

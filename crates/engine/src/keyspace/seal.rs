@@ -14,6 +14,7 @@ use super::{
     Database, KeyLocation, Keyspace, Store, StoredKey,
     cold::{ColdKeys, KEY_BYTES, local, measure},
     horizon::Horizon,
+    probation::Admitted,
 };
 use crate::{
     local::{Footprint, Local},
@@ -154,7 +155,9 @@ impl Store {
         shared.lazy_free.add_other(mem::replace(&mut spill.view, view.clone()));
         for (id, database) in &mut self.databases {
             for (db_index, keyspace) in database.all_keyspaces_mut() {
-                keyspace.admit_loans();
+                keyspace.admit_loans(|place, used, bytes| {
+                    spill.probation.push(Admitted { database: *id, db_index, place, used, bytes })
+                });
                 let Some(cold) = &mut keyspace.cold else { continue };
                 cold.view = view.clone();
                 let Some(grown) = grown.get(&cold.space) else { continue };

@@ -626,7 +626,7 @@ impl<'a> Writer<'a> {
         self.try_replace(key);
         let Some(record) = self.take(key) else { return false };
         // The cold values of one command may exceed the memory, so only the first waits for the end of the entry.
-        if self.shared.spill.is_none() || self.shared.lazy_free.is_empty() || !self.meter.counts_opened() {
+        if self.shared.spill.is_none() || self.shared.lazy_free.is_empty() {
             self.shared.lazy_free.add(record);
         }
         true

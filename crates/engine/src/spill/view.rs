@@ -157,10 +157,15 @@ impl View {
 
     /// Like [`View::load`]; `None` if they take more than `bytes_max`.
     pub(crate) fn load_within(&self, space: u64, place: KeyLocation, bytes_max: usize) -> Option<Loan> {
+        let Some(row) = self.row(space, place) else { return Some(Loan::default()) };
+        let bytes = self.must(KeyRow::decode(&row.value)).bytes();
+        (bytes <= bytes_max as u64).then(|| row.load())
+    }
+
+    /// The row with the keys at a location, if it has any.
+    pub(crate) fn row(&self, space: u64, place: KeyLocation) -> Option<FoundRow<'_>> {
         let key = row::key_of(space, place);
-        let Some(value) = self.must(self.0.rows.get(&key)) else { return Some(Loan::default()) };
-        let bytes = self.must(KeyRow::decode(&value)).bytes();
-        (bytes <= bytes_max as u64).then(|| self.decode(&key, &value))
+        Some(FoundRow { view: self, slot: place.slot, key, value: self.must(self.0.rows.get(&key))? })
     }
 
     /// The rows with the keys of one slot, from a hash on.

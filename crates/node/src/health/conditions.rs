@@ -65,6 +65,15 @@ struct ConditionReports {
     term: u64,
     heard: LastHeartbeats,
     disk_full: BTreeSet<NodeId>,
+    /// Of the nodes that keep keys on disk.
+    opened_bytes_max: BTreeMap<NodeId, u64>,
+}
+
+impl ConditionReports {
+    fn new(term: u64, now: Instant) -> ConditionReports {
+        let heard = LastHeartbeats::since(now);
+        ConditionReports { term, heard, disk_full: BTreeSet::new(), opened_bytes_max: BTreeMap::new() }
+    }
 }
 
 impl ConditionTracker {
@@ -76,11 +85,7 @@ impl ConditionTracker {
             known: watch::Sender::default(),
             disk_full_here: AtomicBool::new(false),
             stall: StallDetector::default(),
-            reports: Mutex::new(ConditionReports {
-                term: 0,
-                heard: LastHeartbeats::since(now),
-                disk_full: BTreeSet::new(),
-            }),
+            reports: Mutex::new(ConditionReports::new(0, now)),
             heard: Mutex::new(LastHeartbeats::since(now)),
         }
     }
@@ -104,11 +109,14 @@ impl ConditionTracker {
     pub(crate) fn note(&self, term: u64, report: &ReportRequest, now: Instant) {
         let mut reports = self.reports.lock();
         if reports.term != term {
-            *reports =
-                ConditionReports { term, heard: LastHeartbeats::since(now), disk_full: BTreeSet::new() };
+            *reports = ConditionReports::new(term, now);
         }
         let node = NodeId(report.node);
         reports.heard.at.insert(node, now);
+        reports.opened_bytes_max.remove(&node);
+        reports
+            .opened_bytes_max
+            .extend((report.opened_bytes_max > 0).then_some((node, report.opened_bytes_max)));
         if report.disk_full {
             reports.disk_full.insert(node);
         } else {
@@ -121,12 +129,14 @@ impl ConditionTracker {
         let mut reports = self.reports.lock();
         let numbers = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
         let silent = reports.heard.silent(map, now);
-        NodeConditions { silent: numbers(&silent), disk_full: numbers(&reports.disk_full) }
+        reports.opened_bytes_max.retain(|node, _| map.nodes.contains_key(node));
+        let opened_bytes_max = reports.opened_bytes_max.values().copied().min().unwrap_or(0);
+        NodeConditions { silent: numbers(&silent), disk_full: numbers(&reports.disk_full), opened_bytes_max }
     }
 
     /// Adopts the conditions reported by the meta leader.
     pub(crate) fn take(&self, reported: Option<NodeConditions>, map: &ClusterMap, now: Instant) {
-        let NodeConditions { silent, disk_full } = reported.unwrap_or_default();
+        let NodeConditions { silent, disk_full, .. } = reported.unwrap_or_default();
         let nodes = |numbers: Vec<u64>| numbers.into_iter().map(NodeId).collect();
         let known = ClusterCondition { silent: nodes(silent), disk_full: nodes(disk_full) };
         let there = map.nodes.keys().filter(|node| !known.silent.contains(node));
@@ -182,7 +192,10 @@ mod tests {
         let start = Instant::now();
         conditions.note(5, &report(1, false), start);
         conditions.note(5, &report(2, true), start);
-        assert_eq!(conditions.to_wire(&map, start), NodeConditions { silent: vec![], disk_full: vec![2] });
+        assert_eq!(
+            conditions.to_wire(&map, start),
+            NodeConditions { silent: vec![], disk_full: vec![2], opened_bytes_max: 0 }
+        );
         let later = start + HEARTBEAT_TIMEOUT;
         conditions.note(5, &report(1, false), later);
         assert_eq!(conditions.to_wire(&map, later).silent, [2, 3]);
@@ -200,7 +213,7 @@ mod tests {
         let known = conditions.watch();
         let start = Instant::now();
         let silent = || known.borrow().silent.iter().map(|node| node.0).collect::<Vec<_>>();
-        let reported = NodeConditions { silent: vec![3], disk_full: vec![2] };
+        let reported = NodeConditions { silent: vec![3], disk_full: vec![2], opened_bytes_max: 0 };
         conditions.take(Some(reported), &map, start + HEARTBEAT_TIMEOUT);
         conditions.judge(&[], &map, start + HEARTBEAT_TIMEOUT);
         assert_eq!(silent(), [3]);

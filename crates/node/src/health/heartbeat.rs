@@ -124,6 +124,8 @@ impl HeartbeatSender {
                     self.local_replicas.current_map.note_current(Epoch(answer.epoch));
                     self.accepted_by.send_replace(Some(node));
                     self.local_replicas.shards.follow_limits(answer.maxmemory);
+                    let opened_bytes_max = answer.conditions.as_ref().map_or(0, |all| all.opened_bytes_max);
+                    self.local_replicas.shards.key_cache.follow_opened_max(opened_bytes_max);
                     self.note_unreachable(answer.unreachable);
                     self.note_indexing(&answer.indexing);
                     let map = self.local_replicas.current_map.map();
@@ -249,6 +251,7 @@ impl HeartbeatSender {
             disk_full: self.local_replicas.conditions.is_disk_full_here(),
             disk_stalled: stall.observe(self.local_replicas.log.writing_after(), Instant::now()).is_some(),
             is_compact: true,
+            opened_bytes_max: self.local_replicas.shards.key_cache.own_opened_max().unwrap_or(0) as u64,
             archives: self.local_replicas.shards.archives(),
             indexing: self.indexing(),
             ..self.local_replicas.shards.figures(&map)

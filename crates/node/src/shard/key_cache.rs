@@ -67,6 +67,8 @@ pub struct KeyCache {
     /// Whether the cluster's limits allow more data than the cache holds.
     is_exceedable: AtomicBool,
     is_exhausted: AtomicBool,
+    has_cold_keys: AtomicBool,
+    cluster_opened_max: AtomicUsize,
     format: WrittenFormat,
     shares: Mutex<Shares>,
     pub(super) merges: Semaphore,
@@ -109,6 +111,8 @@ impl KeyCache {
             limit: AtomicUsize::new(0),
             is_exceedable: AtomicBool::new(true),
             is_exhausted: AtomicBool::new(false),
+            has_cold_keys: AtomicBool::new(false),
+            cluster_opened_max: AtomicUsize::new(0),
             format,
             shares: Mutex::default(),
             merges: Semaphore::new(MERGING_THREADS),
@@ -161,9 +165,21 @@ impl KeyCache {
         (limit / 4).min(SMALL_DIRTY_BYTES_MAX).max(limit / 16)
     }
 
-    /// The bytes of stored values that a command may open in a replica that has a tree, if `maxdata` sets no such limit.
-    pub(super) fn opened_max(&self) -> usize {
-        (self.limit() / 8).max(OPENED_BYTES_MIN)
+    /// The bytes of stored values that a command may open on this node; `None` while it has no cold keys.
+    pub(crate) fn own_opened_max(&self) -> Option<usize> {
+        self.has_cold_keys.load(Ordering::Relaxed).then(|| (self.limit() / 8).max(OPENED_BYTES_MIN))
+    }
+
+    /// Adopts the least [`KeyCache::own_opened_max`] of the cluster's nodes; 0 if none has one.
+    pub(crate) fn follow_opened_max(&self, bytes: u64) {
+        self.cluster_opened_max.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
+    }
+
+    /// The limit for the commands of this node's replicas, unless `maxdata` sets one. Their followers execute them too.
+    #[inline]
+    pub(super) fn opened_max(&self) -> Option<usize> {
+        let of_cluster = Some(self.cluster_opened_max.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0);
+        self.own_opened_max().into_iter().chain(of_cluster).min()
     }
 
     /// Updates a replica's share.
@@ -185,6 +201,7 @@ impl KeyCache {
             most_clean = share.used.clean.max(most_clean);
             most_movable = movable(share).max(most_movable);
         }
+        self.has_cold_keys.store(total.cold > 0, Ordering::Relaxed);
         let blocks = if total.cold > 0 { (BLOCK_CACHE_BYTES as usize).min(limit / 8) } else { 0 };
         let held = total.resident + total.other;
         let overdrawn = limit.saturating_add((limit / 4).max(OVERDRAFT_BYTES_MIN));

@@ -95,6 +95,11 @@ impl Shards {
         self.key_cache.follow(self.maxmemory());
     }
 
+    /// The data for which the volume has room, in whole MiB.
+    fn disk_capacity_bytes(&self) -> u64 {
+        (self.volume_bytes / DISK_PER_DATA) >> 20 << 20
+    }
+
     /// Where the data of the replicas lies.
     pub fn cache_figures(&self) -> admin::KeyCache {
         let (cold_bytes, disk_reads) = self.key_cache.cold_totals();
@@ -105,7 +110,7 @@ impl Shards {
             settings: self.maxmemory(),
             cold_bytes: cold_bytes as u64,
             cache_bytes: self.key_cache.limit() as u64,
-            disk_capacity_bytes: self.volume_bytes / DISK_PER_DATA,
+            disk_capacity_bytes: self.disk_capacity_bytes(),
             disk_reads,
             recent_ms: span.as_millis() as u64,
             recent_reads: recent.reads,
@@ -127,7 +132,7 @@ impl Shards {
                 .and_then(|shard| shard.profiler().report(busy, load.memory_bytes));
         }
         let measure = |id, shard| self.get(shard).filter(|shard| shard.group.can_read())?.slot_sizes(id);
-        let disk_capacity_bytes = self.volume_bytes / DISK_PER_DATA;
+        let disk_capacity_bytes = self.disk_capacity_bytes();
         ReportRequest { slot_sizes: gauge::slot_sizes(map, measure), disk_capacity_bytes, ..report }
     }
 }

@@ -48,6 +48,7 @@ pub(super) fn change<R>(
     let length = written.iter().map(|bytes| bytes.end).max().unwrap_or(0);
     let grows = writer.string(key)?.is_none_or(|string| string.len() < length);
     if grows {
+        writer.meter().allow_size(length)?;
         let outcome = writer.change_string(key, length, written, |string| edit(string).0)?;
         writer.event(EventClass::String, "setbit", key);
         return Ok(outcome);

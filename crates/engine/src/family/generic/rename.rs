@@ -68,6 +68,7 @@ pub(crate) fn copy(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         }
         return Err(ReplyError::SAME_OBJECT);
     }
+    writer.meter().open(&writer.reader(), target, to.bytes)?;
     writer.tell_if_missing(from);
     let copied = writer.find(from).map(|record| record.copied(to.bytes));
     writer.select(target);
@@ -93,6 +94,7 @@ pub(crate) fn move_key(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
         return Err(ReplyError::SAME_OBJECT);
     }
     let key = writer.key(&args[0]);
+    writer.meter().open(&writer.reader(), target, key.bytes)?;
     writer.select(target);
     let taken = writer.exists(key) && !replaces;
     writer.select(source);

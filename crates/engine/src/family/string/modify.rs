@@ -20,6 +20,7 @@ pub(crate) fn append(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         }
         Some(length) => {
             check_length(writer, length, tail.len())?;
+            writer.meter().allow_size(length + tail.len())?;
             writer.update_string(key, &[], |record| record.append(tail)).ok_or(ReplyError::WRONG_TYPE)?
         }
     };
@@ -40,6 +41,9 @@ pub(crate) fn setrange(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
     }
     check_length(writer, offset, bytes.len())?;
     let end = offset + bytes.len();
+    if end > length {
+        writer.meter().allow_size(end)?;
+    }
     let length = writer.change_string(key, end, std::slice::from_ref(&(offset..end)), |string| {
         string[offset..end].copy_from_slice(bytes);
         string.len()

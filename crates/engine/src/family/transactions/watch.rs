@@ -29,7 +29,7 @@ pub(crate) fn watch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 /// track the key from then on. Otherwise replies with 0.
 pub(crate) fn moment(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     // The removal of a key that has already expired would count as a change.
-    let has_expired = reader.peek(&args[0]).is_none() && reader.stored(reader.db_index(), &args[0]).is_some();
+    let has_expired = reader.is_due(&args[0]) && reader.peek(&args[0]).is_none();
     let moment = if has_expired { 0 } else { reader.unlogged_watch_start().unwrap_or(0) };
     reply.integer(moment as i64);
     Ok(())

@@ -47,6 +47,71 @@ fn without_maxdata_the_limit_comes_from_the_entry_and_ends_with_it() {
 }
 
 #[test]
+fn no_value_grows_beyond_what_a_node_can_load_and_a_large_one_can_be_replaced() {
+    let mut pair = limited();
+    let element = "x".repeat(LIMIT);
+    for line in [format!("RPUSH done {element}"), format!("SADD all {element}"), "SADD day 1".to_owned()] {
+        pair.run(&line);
+    }
+    assert!(pair.run("SETRANGE text 30000000 x").starts_with(':'));
+    let refused = [
+        "BLMOVE numbers done LEFT RIGHT 1",
+        "BRPOPLPUSH numbers done 1",
+        "SUNIONSTORE all all day",
+        "SETRANGE text 34000000 x",
+        "SETBIT text 272000000 1",
+        "BITFIELD text SET u8 272000000 1",
+    ];
+    for line in refused.map(str::to_owned).into_iter().chain([format!("APPEND text {}", "x".repeat(4 << 20))])
+    {
+        assert!(pair.run(&line).starts_with("-OOM"), "{line:.40}");
+    }
+    assert_eq!(pair.run("SUNIONSTORE all day"), ":1\r\n");
+}
+
+#[test]
+fn watches_and_the_targets_of_moves_load_no_more_than_the_limit() {
+    let mut pair = limited();
+    let moments =
+        (0..100).map(|n| wire::record(EngineCommand::WatchMoment, &[format!("key{n}").as_bytes()]).to_vec());
+    pair.apply(&moments.collect::<Vec<_>>());
+    assert!(pair.spilled.cache_use().resident < VALUE_BYTES);
+    let moves = "redis.call('SELECT', 1) for n = 0, 99 do redis.call('SET', 'key' .. n, 1) redis.call('MOVE', 'key' .. n, 0) end";
+    assert!(script(&mut pair, moves).contains("for the values that it opens"));
+}
+
+#[test]
+fn keys_that_are_read_once_displace_no_hot_set_that_takes_most_of_the_cache() {
+    let mut pair = Pair::new();
+    let [hot, scanned] = [1, 2].map(DatabaseId);
+    for (database, count) in [(hot, 800), (scanned, 20_000)] {
+        let sets: Vec<_> =
+            (0..count).map(|n| call(&words(&format!("SET key{n} {}", "x".repeat(1000))))).collect();
+        pair.spilled.apply(pair.spilled.index() + 1, &entry(START_MS, 1, database.0, &sets)).unwrap();
+    }
+    pair.drop_keys();
+    let mut misses = 0;
+    for second in 0..40 {
+        let now_ms = START_MS + 1000 * (second as u64 + 1);
+        let mut read = |database, first: usize, count: usize| {
+            let before = pair.spilled.disk_reads();
+            for first in (first..first + count).step_by(50) {
+                let gets: Vec<u8> =
+                    (first..first + 50).flat_map(|n| call(&words(&format!("GET key{n}")))).collect();
+                pair.spilled.read(database, now_ms, &gets, &mut Vec::new()).unwrap();
+                pair.spilled.trim_cache(1_100_000, usize::MAX, now_ms);
+            }
+            pair.spilled.disk_reads() - before
+        };
+        misses += read(hot, 0, 800);
+        if second > 0 {
+            read(scanned, second * 500, 500);
+        }
+    }
+    assert_eq!(misses, 800);
+}
+
+#[test]
 fn no_command_loads_more_cold_values_than_its_limit() {
     let mut pair = limited();
     let refusal = format!("the limit of {LIMIT} bytes for the values that it opens");

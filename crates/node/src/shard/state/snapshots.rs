@@ -160,7 +160,9 @@ impl ShardState {
             engine.succeed(&state.engine);
             self.generation.fetch_add(1, Ordering::AcqRel);
             self.spill.get().inspect(|spill| spill.has_tree.store(engine.is_spilled(), Ordering::Release));
-            engine.limit_opened(self.opened_max());
+            if let Some(spill) = self.spilled() {
+                drop(self.trim(spill, &mut engine));
+            }
             self.indexes.wake(engine.indexed_databases());
             self.note_memory(&engine);
             self.durability.set(engine.durability());

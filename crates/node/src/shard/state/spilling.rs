@@ -124,10 +124,10 @@ impl ShardState {
         self.spill.get().map_or(usize::MAX, |spill| spill.cache.dirty_bytes_max())
     }
 
-    /// See [`KeyCache::opened_max`]; `None` without a tree.
+    /// See [`KeyCache::opened_max`].
     #[inline]
     pub(in crate::shard) fn opened_max(&self) -> Option<usize> {
-        self.spilled().map(|spill| spill.cache.opened_max())
+        self.spill.get()?.cache.opened_max()
     }
 
     /// Applies an entry, and charges the time that it waits for the tree to the databases whose commands have read it.

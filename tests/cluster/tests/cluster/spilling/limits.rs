@@ -114,3 +114,26 @@ fn without_limits_no_command_loads_all_cold_values_and_a_big_key_is_found_on_dis
         Ok(())
     });
 }
+
+#[test]
+fn the_limit_of_a_follower_with_a_small_cache_holds_at_a_leader_that_never_spills() {
+    setup(3).run_unformed(|cluster| {
+        form(cluster, &[LARGE; 3])?;
+        let follower = (cluster.leaders()?[1] + 1) % 3;
+        cluster.node(follower).stop(WITHIN)?;
+        cluster.node(follower).set_environment([(VARIABLE, SMALL)]);
+        cluster.start_node(follower)?;
+        cluster.wait_ready()?;
+        let mut client = cluster.client(0)?;
+        let mut exists = vec!["EXISTS".to_owned()];
+        for number in 0..6 {
+            client.call(&["SETRANGE", exists.push_mut(format!("big:{number}")), "9000000", "x"])?;
+        }
+        until(WITHIN, "a refusal", || {
+            client.call(&["SET", "tick", "1"]).is_ok()
+                && client.call(&exists).is_err_and(|error| error.to_string().contains("that it opens"))
+        })?;
+        ensure!(tree_bytes(cluster, cluster.leaders()?[1]) == 0, "the follower has become the leader");
+        Ok(())
+    });
+}
