@@ -4,14 +4,10 @@
 
 #![expect(unsafe_code, reason = "an allocator implements an unsafe trait")]
 
-use std::{
-    alloc::{GlobalAlloc, Layout},
-    ffi::c_long,
-};
+use std::alloc::{GlobalAlloc, Layout};
 
 use libmimalloc_sys::{
-    mi_free, mi_malloc, mi_malloc_aligned, mi_option_arena_purge_min_size, mi_option_t, mi_realloc,
-    mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
 
 /// Every block of mimalloc is aligned to a word, whatever its size.
@@ -19,7 +15,6 @@ const BLOCK_ALIGNMENT: usize = align_of::<usize>();
 
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
-    safe fn mi_option_set(option: mi_option_t, value: c_long);
 }
 
 /// Returns all free pages to the operating system.
@@ -28,16 +23,12 @@ pub(crate) fn trim() {
 }
 
 /// Does without huge pages. They speed up lookups in large tables, but keep about 100 MB of freed buffers in memory.
-#[cfg(target_os = "linux")]
 pub(crate) fn avoid_huge_pages() {
-    /// The smallest range that is returned to the system, in KiB. With huge pages it is their size.
-    const PURGED_KIB_MIN: c_long = 64;
-    // The allocator's own option comes too late: it has asked for huge pages before `main`.
+    // The allocator's own option comes too late: it has asked for huge pages before `main`. A kernel without them refuses.
+    #[cfg(target_os = "linux")]
     // SAFETY: this operation takes only numbers, and changes no memory.
-    if unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1 as c_long, 0 as c_long, 0 as c_long, 0 as c_long) }
-        == 0
-    {
-        mi_option_set(mi_option_arena_purge_min_size, PURGED_KIB_MIN);
+    unsafe {
+        libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, 0_usize, 0_usize, 0_usize);
     }
 }
 
