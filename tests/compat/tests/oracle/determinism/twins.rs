@@ -169,7 +169,7 @@ impl Replica {
             0 => self.has_effects = !self.has_effects,
             // An open copy shares the values, so a write allocates them anew.
             1 => drop(self.engine.begin_digest(1, meridian_topology::all_slots(), BTreeSet::new())),
-            2 => self.engine.end_copy(1),
+            2 => drop(self.engine.end_copy(1)),
             3 => self.is_recording = !self.is_recording,
             _ => {}
         }
