@@ -47,6 +47,8 @@ pub(crate) struct LogStore {
     machine: Arc<dyn StateMachine>,
     /// The last commit index that was saved.
     committed: u64,
+    /// The index of the last membership entry that was appended since the start.
+    membership_index: u64,
     record: Arc<VoteRecord>,
     timeouts: Arc<AdaptiveTimeouts>,
     pub(crate) volatile: Arc<VolatileAppends>,
@@ -67,7 +69,17 @@ impl LogStore {
         timeouts.tail_doubt.load(&record);
         let volatile =
             Arc::new(VolatileAppends::new(log.clone(), Arc::clone(&record), Arc::clone(&timeouts)));
-        LogStore { log, machine, committed: 0, record, timeouts, volatile, node, own_term: None }
+        LogStore {
+            log,
+            machine,
+            committed: 0,
+            membership_index: 0,
+            record,
+            timeouts,
+            volatile,
+            node,
+            own_term: None,
+        }
     }
 
     /// Replaces this leader's blank first entry after an unclean election that may have lost entries, and returns whether it
@@ -217,8 +229,10 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        // After a restart, openraft takes the last membership but one for committed, and expects the commit index to cover it.
+        let interval = if self.committed < self.membership_index { 1 } else { COMMIT_INDEX_SAVE_ENTRIES };
         if let Some(committed) = committed
-            && committed.index() >= self.committed + COMMIT_INDEX_SAVE_ENTRIES
+            && committed.index() >= self.committed + interval
         {
             self.committed = committed.index();
             self.log.save_committed(wire::position_to_log(&committed));
@@ -241,6 +255,9 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
         let mut all_are_volatile = true;
         let mut is_unclean = false;
         for mut entry in entries {
+            if matches!(entry.payload, EntryPayload::Membership(_)) {
+                self.membership_index = entry.log_id.index();
+            }
             if matches!(entry.payload, EntryPayload::Blank) {
                 is_unclean |= self.mark_unclean(&mut entry);
             }
