@@ -123,18 +123,15 @@ impl Run {
         self.compare_replicas().await?;
         self.read_back(ROOMY, "LINEARIZABLE").await?;
         let reads = || self.inspect(CACHELESS, |engine| (engine.cache_use().cold, engine.disk_reads()));
-        let before = reads();
-        for host in HOSTS {
-            self.read_back(host, "EVENTUAL").await?;
-        }
-        // Otherwise the leader might have answered for all.
-        let has_read =
-            before.zip(reads()).is_some_and(|((cold, before), (_, after))| cold == 0 || after > before);
-        check(
-            "a replica answers eventual reads from its tree",
-            has_read,
-            format!("{before:?}, {:?}", reads()),
-        )
+        // The leader answers for a replica that is not fresh yet, as after a restart.
+        self.repeat("a replica answers eventual reads from its tree", async || {
+            let before = reads();
+            for host in HOSTS {
+                self.read_back(host, "EVENTUAL").await?;
+            }
+            Ok(before.zip(reads()).is_some_and(|((cold, before), (_, after))| cold == 0 || after > before))
+        })
+        .await
     }
 
     async fn read_back(&self, host: NodeId, consistency: &str) -> Result<(), Violation> {
