@@ -1138,10 +1138,20 @@ export interface components {
                 commands_per_second?: number | null;
                 /** Format: uint64 */
                 connections?: number | null;
+                /**
+                 * Format: uint64
+                 * @description The keys that the leaders have read from disk since their replicas were opened.
+                 */
+                disk_reads?: number | null;
                 /** Format: uint64 */
                 keys?: number | null;
                 /** Format: uint64 */
                 memory_bytes?: number | null;
+                /**
+                 * Format: uint64
+                 * @description The part of `memory_bytes` that the leaders have in memory. The rest is only on their disks.
+                 */
+                resident_bytes?: number | null;
                 /**
                  * Format: uint64
                  * @description The size of one replica on disk: the keys in the last snapshot, and the commands in the log since then.
@@ -1246,10 +1256,20 @@ export interface components {
                 commands_per_second?: number | null;
                 /** Format: uint64 */
                 connections?: number | null;
+                /**
+                 * Format: uint64
+                 * @description The keys that the leaders have read from disk since their replicas were opened.
+                 */
+                disk_reads?: number | null;
                 /** Format: uint64 */
                 keys?: number | null;
                 /** Format: uint64 */
                 memory_bytes?: number | null;
+                /**
+                 * Format: uint64
+                 * @description The part of `memory_bytes` that the leaders have in memory. The rest is only on their disks.
+                 */
+                resident_bytes?: number | null;
                 /**
                  * Format: uint64
                  * @description The size of one replica on disk: the keys in the last snapshot, and the commands in the log since then.
@@ -1634,7 +1654,7 @@ export interface components {
         JobProgress: {
             /** @description The database that the job works on. */
             database?: string | null;
-            /** @description The keys that this phase has done; slots while it is `replaying`. */
+            /** @description The keys that this phase has done; bytes while it is `replaying`. */
             done: number;
             /** @description `preparing`, `copying`, `verifying`, `replaying` or `restoring`. */
             phase: string;
