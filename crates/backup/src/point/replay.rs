@@ -150,7 +150,8 @@ impl Pass<'_> {
 
     fn advance_by(&mut self, bytes: u64) {
         self.read_bytes += bytes;
-        let (database, total) = (&self.chain.base.saved().name, self.chain.bytes());
+        let database = &self.chain.base.saved().name;
+        let total = self.chain.bytes();
         self.store.reporter.report(BackupEvent::Replayed { database, bytes: self.read_bytes, total });
     }
 

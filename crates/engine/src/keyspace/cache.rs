@@ -310,7 +310,8 @@ impl Store {
         };
         spill.turn = next.wrapping_add(1);
         let victims = if excess >= spill.total.clean { Victims::All } else { Victims::Idlest };
-        let (keeps_recent, hand) = (spill.terms.keeps_recent, spill.hands.get(&largest).copied());
+        let keeps_recent = spill.terms.keeps_recent;
+        let hand = spill.hands.get(&largest).copied();
         if self.move_hand(next, Victims::Stale, now_ms) > 0 || self.drop_read_once() {
             return true;
         }

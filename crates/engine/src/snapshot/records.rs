@@ -76,7 +76,8 @@ impl<'a> SlotRecords<'a> {
             && let Some(value) = Frozen::of(record)
         {
             let SlotRecords { database, db_index, slot, .. } = *self;
-            let (key, expiry) = (record.key().into(), record.expiry());
+            let key = record.key().into();
+            let expiry = record.expiry();
             return large.push_back(LargeRecord { database, db_index, slot, key, expiry, value });
         }
         codec::encode_record(self.buffer, record);

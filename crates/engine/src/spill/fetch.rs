@@ -114,7 +114,8 @@ impl Fetch {
 
     /// Like [`Fetch::plan`], for keys of the numbered database 0.
     pub(crate) fn of_keys(store: &Store, DatabaseId(database): DatabaseId, keys: &[&[u8]]) -> Option<Fetch> {
-        let (view, keyspace) = (store.view()?, store.databases.get(&database)?.keyspace(0)?);
+        let view = store.view()?;
+        let keyspace = store.databases.get(&database)?.keyspace(0)?;
         let wanted = keys.iter().map(|key| store.shared.placing.of(key)).filter_map(|place| {
             Some(Wanted {
                 space: keyspace.space_to_fetch(Local::of(store), place)?,

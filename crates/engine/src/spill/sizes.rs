@@ -26,7 +26,8 @@ pub(super) fn encode(out: &mut Vec<u8>, record: &StoredKey, bytes: u64) {
 
 fn decode(input: &mut Input<'_>, database: DatabaseId, db_index: u8) -> Result<KeySize, CorruptSnapshot> {
     let type_name = value::type_name(input.byte()?).ok_or(CorruptSnapshot::Malformed)?;
-    let (bytes, elements) = (input.varint()?, input.varint()?);
+    let bytes = input.varint()?;
+    let elements = input.varint()?;
     Ok(KeySize {
         database,
         db_index,

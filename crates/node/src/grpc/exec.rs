@@ -353,7 +353,8 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
 
 /// Answers a batch of commands at once, or queues it.
 fn execute_commands(shard: &Shard, sink: &Arc<StreamSink>, request: ExecRequest) -> Option<ExecResponse> {
-    let (shard_id, number) = (request.shard, request.ticket);
+    let shard_id = request.shard;
+    let number = request.ticket;
     let mut lanes = sink.pending.lock();
     let lane = lanes.lanes.entry(shard_id).or_default();
     if lane.refused_attempt >= request.attempt {

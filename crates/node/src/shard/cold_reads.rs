@@ -82,7 +82,8 @@ impl Shard {
     async fn serve_lane(self: Arc<Self>, first: Batch) {
         let mut next = Some(first);
         while let Some(batch) = next {
-            let (lane, ticket) = (batch.lane, batch.ticket.clone());
+            let lane = batch.lane;
+            let ticket = batch.ticket.clone();
             let outcome = self.serve_cold(batch).await;
             // The outcome may release the client's next read, which need not come here.
             next = self.cold_reads.next(lane);

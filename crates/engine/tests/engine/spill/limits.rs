@@ -39,7 +39,8 @@ fn without_maxdata_the_limit_comes_from_the_entry_and_ends_with_it() {
         let mut entry = Builder::new(Header { time_ms: START_MS, seed: 1 });
         entry.limit_opened(limit);
         entry.section(SectionHead { count: 1, ..SectionHead::default() }, &exists);
-        let (index, entry) = (pair.plain.index() + 1, entry.finish());
+        let index = pair.plain.index() + 1;
+        let entry = entry.finish();
         for engine in [&mut pair.spilled, &mut pair.plain] {
             assert!(only_reply(&engine.apply(index, &entry).unwrap()).contains(wanted));
         }

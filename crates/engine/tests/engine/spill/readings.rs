@@ -29,7 +29,9 @@ fn exported(
         }
     }
     file.extend([255, 0, 0, 0, 0, 0, 0, 0, 0]);
-    let (mut file, mut db_index, mut keys) = (RdbFile::open(&file[..]).unwrap(), 0, BTreeMap::new());
+    let mut file = RdbFile::open(&file[..]).unwrap();
+    let mut db_index = 0;
+    let mut keys = BTreeMap::new();
     while let Some(item) = file.next_item().unwrap() {
         match item {
             RdbItem::Database(number) => db_index = number,
@@ -70,7 +72,9 @@ fn change(pair: &mut Pair, random: &mut Dice, checkpoint: &mut Option<Checkpoint
 #[test]
 fn an_export_is_the_state_at_its_beginning_through_writes_flushes_swaps_and_checkpoints() {
     for seed in 0..60 {
-        let (mut pair, mut random, mut checkpoint) = (Pair::new(), Dice(seed), None);
+        let mut pair = Pair::new();
+        let mut random = Dice(seed);
+        let mut checkpoint = None;
         for _ in 0..seed * 5 {
             change(&mut pair, &mut random, &mut checkpoint);
         }

@@ -102,7 +102,8 @@ impl Source for PinnedSource<'_> {
     ) -> Result<(), SearchError> {
         let projection = self.projection(columns, budget)?;
         let now_ms = self.engine.state.clock().now_ms();
-        let (all, mut keys) = (keys, keys.iter().enumerate());
+        let all = keys;
+        let mut keys = keys.iter().enumerate();
         let mut slice = Vec::new();
         while keys.len() > 0 {
             let ready = self.fetch_cold(&all[all.len() - keys.len()..], budget)?;

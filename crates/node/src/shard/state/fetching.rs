@@ -134,7 +134,8 @@ impl ShardState {
         // The log must not wait for the engine.
         let Some(state) = self.engine.read_now() else { return };
         let fetch = state.engine.plan_fetch_for_entry(payload).map(|fetch| {
-            let (cache, shard) = (Arc::clone(&spill.cache), self.shard.0);
+            let cache = Arc::clone(&spill.cache);
+            let shard = self.shard.0;
             tokio::spawn(async move {
                 simulation::before(Step::Fetch, shard).await;
                 run(&cache, DiskUser::Log, fetch, SHARED_VALUE_BYTES_MAX, AHEAD_BYTES_MAX).await
@@ -157,7 +158,8 @@ impl ShardState {
         if checkpoint.is_none() && is_warm() {
             return None;
         }
-        let (state, payload) = (self.this.upgrade()?, payload.clone());
+        let state = self.this.upgrade()?;
+        let payload = payload.clone();
         Some(Box::pin(async move {
             if let Some(checkpoint) = checkpoint {
                 checkpoint.await;

@@ -82,7 +82,8 @@ struct Requests {
 
 impl Requests {
     fn new(data: Data, traffic: Traffic) -> Requests {
-        let (key, value) = (b"key:000000000000", &NOISE[..data.value_bytes]);
+        let key = b"key:000000000000";
+        let value = &NOISE[..data.value_bytes];
         let mut request = Vec::new();
         let reply_bytes = if traffic.access == Access::Get {
             write_command(&mut request, [&b"GET"[..], key].into_iter());
@@ -114,8 +115,8 @@ impl Requests {
 
     /// Sends a pipeline, and returns the bytes of its replies.
     fn send(&mut self, mut stream: &TcpStream) -> Result<usize> {
-        let (Traffic { access, pipeline, hot_percent, .. }, Data { keys, value_bytes }) =
-            (self.traffic, self.data);
+        let Traffic { access, pipeline, hot_percent, .. } = self.traffic;
+        let Data { keys, value_bytes } = self.data;
         let count = if access == Access::Fill { pipeline.min(keys - self.sent) } else { pipeline };
         self.buffer.clear();
         for _ in 0..count {
@@ -163,7 +164,9 @@ pub(super) fn run(
         clients.push((requests.send(&stream)?, Instant::now(), stream));
     }
     let mut running = clients.iter().filter(|(awaited, ..)| *awaited > 0).count();
-    let (mut events, mut input, mut latencies) = (Events::with_capacity(64), vec![0; 1 << 20], Vec::new());
+    let mut events = Events::with_capacity(64);
+    let mut input = vec![0; 1 << 20];
+    let mut latencies = Vec::new();
     while running > 0 {
         match poll.poll(&mut events, Some(REPLY_TIMEOUT)) {
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
@@ -209,7 +212,8 @@ fn connect(address: SocketAddr, login: Option<&(String, String)>) -> Result<TcpS
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     if let Some((user, password)) = login {
-        let (mut request, mut reply) = (Vec::new(), [0; 5]);
+        let mut request = Vec::new();
+        let mut reply = [0; 5];
         write_command(&mut request, ["AUTH", user, password].map(str::as_bytes).into_iter());
         stream.write_all(&request)?;
         stream.read_exact(&mut reply)?;

@@ -25,7 +25,8 @@ struct Operations<'o> {
 pub(super) fn measure(bench: Bench<'_>, data: Data, table: &mut ResultTable) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let path = |name: &str| folder.path().join(name).display().to_string();
-    let (vault, file) = (path("vault"), path("export.rdb"));
+    let vault = path("vault");
+    let file = path("export.rdb");
     let mut run = Operations { bench, cluster: server::start(bench, 1)?, data, table };
     run.step("loading", |run| run.server()?.run(Traffic::FILL, 0.0).map(drop))?;
     server::restart(&mut run.cluster)?;
@@ -135,7 +136,8 @@ impl Operations<'_> {
     /// Scans a database for every thousandth key.
     fn expect_keys(&self, database: Option<&str>) -> Result<()> {
         let mut client = self.client(database)?;
-        let (mut cursor, mut found) = ("0".to_owned(), 0);
+        let mut cursor = "0".to_owned();
+        let mut found = 0;
         loop {
             let page = client.call(&["SCAN", &cursor, "MATCH", "key:*000", "COUNT", "1000"])?;
             let Some([next, Value::Array(keys)]) = page.as_array() else { bail!("SCAN: {page:?}") };

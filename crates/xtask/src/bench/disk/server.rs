@@ -63,7 +63,9 @@ pub(super) fn await_snapshot(cluster: &Cluster) -> Result<()> {
             })
             .collect())
     };
-    let (before, mut client, filler) = (files()?, cluster.client(0)?, "x".repeat(10_000));
+    let before = files()?;
+    let mut client = cluster.client(0)?;
+    let filler = "x".repeat(10_000);
     let begun = Instant::now();
     while files()?.iter().all(|name| before.contains(name)) {
         ensure!(begun.elapsed() < STEP_TIMEOUT, "no snapshot was written");

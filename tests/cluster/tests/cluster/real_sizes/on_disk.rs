@@ -136,8 +136,9 @@ fn create_idle(cluster: &Cluster, count: usize) -> Result<Vec<[String; 2]>> {
     })?;
     let clients_at = cluster.client_addresses()[0];
     let create = |first: usize| -> Result<Vec<[String; 2]>> {
-        let (mut http, mut client, mut logins) =
-            (connect()?, Client::connect(clients_at, TIMEOUT)?, Vec::new());
+        let mut http = connect()?;
+        let mut client = Client::connect(clients_at, TIMEOUT)?;
+        let mut logins = Vec::new();
         for number in (first..count).step_by(CREATORS) {
             let reply = http.post("/v1/databases", &[], &format!(r#"{{"name":"idle-{number}"}}"#))?;
             let created: serde_json::Value = serde_json::from_str(&reply.body)?;
