@@ -420,7 +420,7 @@ mod tests {
             assert!(builder.is_empty());
             builder.section(whole, b"abc");
             let bytes = builder.finish();
-            let wanted = [56, 68, 68, 68, 76, 80, 80, 88][format.number() as usize - 1];
+            let wanted = [56, 68, 68, 68, 76, 80, 80, 92][format.number() as usize - 1];
             assert_eq!(bytes.len(), wanted);
             let entry = Entry::parse(&bytes).unwrap();
             assert_eq!((entry.format, entry.header), (format, header));
