@@ -28,7 +28,7 @@ const UPSTASH: Program =
 /// BullMQ's kept jobs. There are a fifth as many sessions, a fiftieth as many chats, and a hundredth as many idle databases.
 const SIZE: usize = 1_000_000;
 /// The cache, in bytes for each job.
-const CACHE_PER_JOB: usize = 64;
+const CACHE_PER_JOB: usize = 48;
 const IDLE_KEYS: usize = 20;
 /// The memory of a node beside one and a half times its cache, as the page on sizing states it.
 const FIXED_BYTES: usize = 400 << 20;
@@ -53,7 +53,7 @@ fn applications_with_ten_times_the_cache_keep_their_data_through_every_operation
     let folder = tempfile::tempdir()?;
     let vault = folder.path().display().to_string();
     let cache = (size * CACHE_PER_JOB).max(1 << 20);
-    Setup::new(3).shards(1).http().setting(&format!("cache = \"{cache}\"")).run(|cluster| {
+    Setup::new(3).shards(1).http().setting(&format!("cache = \"{cache}B\"")).run(|cluster| {
         let begun = Instant::now();
         let done = |step: &str| eprintln!("{:.0?}: {step}", begun.elapsed());
         // The sorted set of the kept jobs may take an eighth of `maxmemory`.
