@@ -69,7 +69,7 @@ impl Reading {
         let mut run = SlotRecords::in_slot(chunk, database, db_index, *slot);
         let mut rows = self.view.rows_from(*space, KeyLocation { slot: *slot, hash: self.hash });
         // The counts tell where the slot ends, so a row that is missing cannot pass for an absent key.
-        while *left > 0 && run.buffer_bytes() < budget && large.is_empty() {
+        while *left > 0 {
             let found = self.view.must(rows.next().ok_or_else(row::damaged));
             *left = self.view.must(left.checked_sub(found.keys()).ok_or_else(row::damaged));
             self.hash = found.place().hash.wrapping_add(1);
@@ -77,6 +77,10 @@ impl Reading {
                 for record in found.load().records {
                     run.push(&record, Some(large));
                 }
+            }
+            // Only after a row: the run's head alone may reach the budget, and a step must advance.
+            if run.buffer_bytes() >= budget || !large.is_empty() {
+                break;
             }
         }
         run.end();
