@@ -26,8 +26,9 @@ fn walk(engine: &mut Engine, mut between: impl FnMut(&mut Engine)) -> Digest {
         .begin_digest(1, meridian_topology::all_slots(), BTreeSet::from([(DatabaseId::DEFAULT, run)]))
         .unwrap();
     while let Some(mut copied) = engine.copied(&copying, 500).unwrap() {
-        between(engine);
-        while digest.add_next(&mut copied).unwrap().is_some() {}
+        while digest.add_next(&mut copied).unwrap().is_some() {
+            between(engine);
+        }
     }
     engine.end_copy(1);
     digest

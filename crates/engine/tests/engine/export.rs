@@ -132,9 +132,9 @@ fn a_copy_of_a_state_that_was_replaced_does_not_end_as_if_it_were_whole() {
 
 #[test]
 fn a_copy_that_is_not_read_ends_at_its_limit() {
-    // Overwritten keys cost their old values, and new keys their locations.
+    // Overwritten keys cost their old values, and new keys their locations. Keys in a tree cost nothing: its view keeps them.
     for written in ["old", "new"] {
-        let mut engine = Engine::new(7);
+        let mut engine = Engine::resident(7);
         for number in 0..100 {
             run(&mut engine, 0, 0, &format!("SET old{number} {}", "v".repeat(100)));
         }

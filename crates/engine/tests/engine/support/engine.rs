@@ -22,6 +22,11 @@ impl Engine {
     }
 
     #[expect(clippy::disallowed_methods, reason = "the test's own switch")]
+    /// An engine that never spills, for tests of what keys in memory cost.
+    pub(crate) fn resident(hash_seed: u128) -> Engine {
+        Engine { cache: None, ..Engine::new(hash_seed) }
+    }
+
     fn of(engine: meridian_engine::Engine) -> Engine {
         Engine { engine, cache: env::var(EMPTY_CACHE).is_ok().then(EmptyCache::default) }
     }
