@@ -72,17 +72,19 @@ fn applications_with_ten_times_the_cache_keep_their_data_through_every_operation
             0,
             &["backup", "schedule", &vault, "--every", "24h", "--keep", "1d", "--archive", "1d"],
         )?;
-        until(TIMEOUT, "a backup", || meridian(cluster, 0, &["backup", "status"]).is_ok())?;
+        until(TIMEOUT, "a backup", || has_backups(cluster).is_ok_and(|has_backups| has_backups))?;
         done("they have a backup");
         let idle = create_idle(cluster, size / 100)?;
         done("the idle databases are filled");
 
-        let leader = cluster.leaders()?[1];
+        let leader = cluster.leaders()?[2];
         check_peaks(cluster, cache)?;
         cluster.node(leader).kill();
         load.wait_acknowledged(100, TIMEOUT)?;
         cluster.start_node(leader)?;
-        cluster.wait_ready()?;
+        until(TIMEOUT, "the restarted node", || {
+            cluster.status(leader).is_ok_and(|status| status.check_settled(3, 2).is_ok())
+        })?;
         replace_last_node(cluster)?;
         done("a leader was killed, and a node replaced");
         db(cluster, &["alter", "app", "--spread", "2"])?;
@@ -114,6 +116,13 @@ fn fill(address: SocketAddr, database: Option<(&Cluster, &Application)>, size: u
         External::start(&mut command)?.finish(TIMEOUT).with_context(|| format!("`{stage}` at {address}"))?;
     }
     Ok(())
+}
+
+fn has_backups(cluster: &Cluster) -> Result<bool> {
+    let status: serde_json::Value =
+        serde_json::from_str(&meridian(cluster, 0, &["backup", "status", "--json"])?)?;
+    let databases = status["databases"].as_array().context("no databases")?;
+    Ok(databases.iter().any(|database| database["name"] == "app" && database["backup"].is_string()))
 }
 
 fn data_bytes(client: &mut Client) -> Result<usize> {
