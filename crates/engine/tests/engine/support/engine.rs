@@ -21,12 +21,12 @@ impl Engine {
         Engine::of(meridian_engine::Engine::new(hash_seed))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the test's own switch")]
     /// An engine that never spills, for tests of what keys in memory cost.
     pub(crate) fn resident(hash_seed: u128) -> Engine {
         Engine { cache: None, ..Engine::new(hash_seed) }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the test's own switch")]
     fn of(engine: meridian_engine::Engine) -> Engine {
         Engine { engine, cache: env::var(EMPTY_CACHE).is_ok().then(EmptyCache::default) }
     }
