@@ -195,12 +195,13 @@ fn restore_to_before_a_mistake(cluster: &Cluster, app: &Application, vault: &str
     let point = Instant::now();
     lasts(MARGIN, "the time before the mistake", || client.call(&["EXISTS", "chat:0"]).is_ok())?;
     client.call(&["RENAME", "chat:0", "mistake"])?;
-    let ago = format!("{} seconds ago", point.elapsed().as_secs());
-    meridian(
-        cluster,
-        0,
-        &["backup", "restore", vault, "--db", "app", "--at", &ago, "--as", "copy", "--memory", "100mb"],
-    )?;
+    // The shards upload their segments with a delay.
+    until(TIMEOUT, "the restore", || {
+        let ago = format!("{} seconds ago", point.elapsed().as_secs());
+        let restore =
+            ["backup", "restore", vault, "--db", "app", "--at", &ago, "--as", "copy", "--memory", "100mb"];
+        meridian(cluster, 0, &restore).inspect_err(|error| eprintln!("{error:#}")).is_ok()
+    })?;
     client.call(&["RENAME", "mistake", "chat:0"]).map(drop).map_err(Into::into)
 }
 
