@@ -104,7 +104,7 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
-    /// What a proposal has to wait for: a snapshot in progress that cannot keep up, or the disk. Called before it is applied.
+    /// The wait before a proposal is applied: for a snapshot in progress that cannot keep up, or for the disk.
     fn backpressure(&self, index: u64, payload: &Bytes) -> Option<BoxFuture<'static, ()>> {
         let _ = (index, payload);
         None

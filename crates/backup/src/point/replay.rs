@@ -19,7 +19,7 @@ use crate::{
 /// Segments are read in groups of about this size.
 const GROUP_BYTES: u64 = 16 << 20;
 
-/// What a replay covers, and how.
+/// The scope and the options of a replay.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplayTerms {
     pub(super) slots: SlotRange,

@@ -36,7 +36,7 @@ pub(crate) struct FoundRow<'v> {
     value: Vec<u8>,
 }
 
-/// What the row of a large value tells of its key without the value.
+/// The metadata of a large value's key, which its row holds without the value.
 #[derive(Debug)]
 pub(crate) struct Outline {
     pub(crate) kind: u8,

@@ -34,7 +34,7 @@ pub(super) struct DiskOptions {
     value_bytes: Vec<usize>,
 }
 
-/// What all parts share.
+/// The binary, the memory cgroups and the sizes that all parts share.
 #[derive(Clone, Copy)]
 struct Bench<'b> {
     binary: &'b Path,

@@ -55,7 +55,7 @@ const SPILLING: [NodeId; 2] = [CACHELESS, CRAMPED];
 const CRAMPED_BYTES: u64 = 4 << 10;
 const DATABASE: &str = "shop";
 
-/// What happens in a run.
+/// The sequence of operations and faults in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub enum Schedule {
     /// A fetch is delayed while its key changes, is checkpointed and leaves memory.

@@ -19,7 +19,7 @@ pub enum DiskChange {
     Remove,
 }
 
-/// What happens instead of a change.
+/// A fault that replaces a change of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
     /// It fails without any effect.

@@ -1,4 +1,4 @@
-//! What must not grow with the cold keys: a node's memory, a checkpoint, and the loss of speed after a failover.
+//! Measures the costs that must not grow with the cold keys: a node's memory, a checkpoint, and the slowdown after a failover.
 
 use std::{
     collections::BTreeMap,

@@ -40,7 +40,7 @@ pub(super) enum Access {
     Fill,
 }
 
-/// What the clients do.
+/// The workload of the clients.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Traffic {
     pub(super) access: Access,
@@ -59,7 +59,7 @@ impl Traffic {
     }
 }
 
-/// What the clients saw.
+/// The measurements of the clients.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Served {
     pub(super) requests: u64,

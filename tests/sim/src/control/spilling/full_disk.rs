@@ -22,7 +22,7 @@ const DATA_BYTES: u64 = (KEYS * VALUE_BYTES) as u64;
 /// too, and a copy of its whole tree: unlike the real one, the simulated tree needs that for every commit.
 const CAPACITY_BYTES: u64 = 128 << 20;
 const RESERVE_BYTES: u64 = CAPACITY_BYTES / 4;
-/// What a follower's disk takes before it is full.
+/// The free space of a follower's disk.
 const ROOM_BYTES: u64 = 1 << 20;
 const MISCONF: &str = "MISCONF";
 
