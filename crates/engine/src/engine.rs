@@ -261,6 +261,7 @@ impl Engine {
         shared.key_watch.waiters.begin_entry(entry.claims);
         shared.transactions.begin_entry(self.index, self.time_ms);
         shared.versions.begin_entry(self.index);
+        shared.walks.begin_entry(self.on_long);
         self.sessions.sweep(last_ms, self.time_ms, entry.format);
         shared.key_watch.sweep(last_ms, self.time_ms);
         shared.throttle.retain_sessions(|session| self.sessions.last(session).is_some());

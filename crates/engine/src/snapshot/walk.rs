@@ -21,7 +21,7 @@ use meridian_topology::{DatabaseId, OwnedBytes};
 use super::{
     ARCHIVE, CATALOGS, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH,
     LINEAGE, LargeRecord, MAGIC, OWN_SETTINGS, PIECE, Reading, SCRIPTS, SlotRecords, THROTTLE, TRANSACTIONS,
-    VERSION, WAITER_RETRIES, codec, put_bytes, records::Extent,
+    VERSION, WAITER_RETRIES, codec, put_bytes, records::Extent, walks::CopyMeter,
 };
 use crate::{
     idempotency::RecordsSnapshot,
@@ -293,12 +293,13 @@ impl Walk {
 
     /// Copies the keys at a location if the walk still needs them. Must be called before they change, with their
     /// numbered database.
-    pub(crate) fn before_write(
+    pub(super) fn before_write(
         &mut self,
         database: u32,
         db_index: u8,
         place: KeyLocation,
         keyspace: Option<&Keyspace>,
+        copies: &mut CopyMeter,
     ) {
         let local = self.changed.as_ref().map(ChangedKeys::local);
         let spilled = keyspace
@@ -318,7 +319,8 @@ impl Walk {
         {
             return;
         }
-        let mut equal = keyspace.into_iter().flat_map(|keyspace| keyspace.at(place)).peekable();
+        let equal = keyspace.into_iter().flat_map(|keyspace| keyspace.at(place));
+        let mut equal = equal.inspect(|record| copies.note(record)).peekable();
         if let (Some((space, _)), Some(changed)) = (spilled, &mut self.changed) {
             for record in equal {
                 changed.push(space, place, record);

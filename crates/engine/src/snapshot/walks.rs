@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::Walk;
 use crate::{
-    budget::tally,
-    keyspace::{KeyLocation, Keyspace},
+    budget::{opened, tally},
+    keyspace::{KeyLocation, Keyspace, StoredKey},
     spill::View,
 };
 
@@ -14,13 +14,42 @@ pub(crate) const WHOLE: u64 = 0;
 /// The number that identifies the checkpoint.
 pub(crate) const CHECKPOINT: u64 = u64::MAX;
 
+/// Copying this many bytes into fresh memory may take milliseconds.
+const LONG_BYTES: usize = 4 << 20;
+
+/// Counts what an entry's writes make the walks copy. No command is charged for that, as walks are local.
+#[derive(Debug, Default)]
+pub(super) struct CopyMeter {
+    bytes: usize,
+    on_long: Option<fn()>,
+}
+
+impl CopyMeter {
+    /// Must be called before the record is copied.
+    pub(super) fn note(&mut self, record: &StoredKey) {
+        self.bytes = self.bytes.saturating_add(opened::bytes_of(record));
+        if self.bytes > LONG_BYTES
+            && let Some(on_long) = self.on_long.take()
+        {
+            on_long();
+        }
+    }
+}
+
 /// The snapshots and exports in progress, each identified by a number.
 #[derive(Debug, Default)]
 pub(crate) struct Walks {
     in_flight: BTreeMap<u64, Walk>,
+    copies: CopyMeter,
 }
 
 impl Walks {
+    /// Begins a log entry, which calls `on_long` once if its writes make the walks copy much.
+    #[inline]
+    pub(crate) fn begin_entry(&mut self, on_long: Option<fn()>) {
+        self.copies = CopyMeter { bytes: 0, on_long };
+    }
+
     /// Whether no walk is in progress, so that writes need not notify any.
     pub(crate) fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
@@ -77,7 +106,7 @@ impl Walks {
         keyspace: Option<&Keyspace>,
     ) {
         self.in_flight.retain(|_, walk| {
-            tally::aside(|| walk.before_write(database, db_index, place, keyspace));
+            tally::aside(|| walk.before_write(database, db_index, place, keyspace, &mut self.copies));
             !walk.is_over_limit()
         });
     }

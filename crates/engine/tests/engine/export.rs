@@ -1,6 +1,9 @@
 //! Copies of a database hold what it held when they were begun, whatever is written meanwhile.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use meridian_command::Protocol;
 use meridian_engine::{ExportChunk, ExportHandle, ExportLost, RdbFile, RdbItem, SectionResult};
@@ -196,4 +199,22 @@ fn a_quarantine_ends_the_revisions_of_all_databases() {
     let before = revision_after(&[]);
     assert_eq!(revision_after(&[]), before);
     assert_ne!(revision_after(&[2]), before);
+}
+
+/// A node that stayed on its runtime's thread would send no heartbeats meanwhile.
+#[test]
+fn an_entry_that_makes_a_walk_copy_large_strings_says_that_it_is_long() {
+    thread_local!(static WARNINGS: Cell<usize> = const { Cell::new(0) });
+    let mut engine = Engine::resident(7);
+    for number in 0..21 {
+        run(&mut engine, 0, 0, &format!("SETRANGE {number} 1000000 x"));
+    }
+    engine.on_long(|| WARNINGS.set(WARNINGS.get() + 1));
+    run(&mut engine, 0, 0, "DEL 0 1 2 3 4 5 6 7 8 9");
+    assert_eq!(WARNINGS.get(), 0, "without a walk");
+    let _copying = engine.begin_copy(DatabaseId(0), 0, &slots(0..16384), 1).unwrap();
+    run(&mut engine, 0, 0, "DEL 10");
+    assert_eq!(WARNINGS.get(), 0, "a short copy");
+    run(&mut engine, 0, 0, "DEL 11 12 13 14 15 16 17 18 19 20");
+    assert_eq!(WARNINGS.get(), 1);
 }
