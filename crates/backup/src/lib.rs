@@ -52,7 +52,6 @@ pub use meridian_topology::ExistingKeys;
 pub use name::creation_name;
 pub use point::{
     DatabaseEvent, EventId, EventKind, PointFinder, PointInTime, RestorePoint, Wanted, keys_at, list_events,
-    replay_memory_bytes,
 };
 pub use probe::probe;
 pub use progress::{BackupEvent, BackupReporter};

@@ -38,11 +38,6 @@ pub use settled::Wanted;
 /// About the memory that a byte of a backup's file takes.
 const MEMORY_PER_FILE_BYTE: u64 = 2;
 
-/// The default memory for the keys of a replay.
-pub fn replay_memory_bytes() -> u64 {
-    (1 << 30).min(meridian_rt::machine::memory_bytes() / 4)
-}
-
 /// The memory for the keys of a replay on a node, which needs most for its replicas.
 pub(crate) fn node_memory_bytes() -> u64 {
     (256 << 20).min(meridian_rt::machine::memory_bytes() / 16)

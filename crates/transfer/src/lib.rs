@@ -39,7 +39,7 @@ pub use import::indexes::SearchIndexes;
 pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource};
 pub use meridian_resp::Value as DatabaseReply;
 pub use omissions::Omissions;
-pub use scratch::overflow_in;
+pub use scratch::{overflow_in, replay_memory_bytes};
 pub use staging::name_in_slot;
 
 /// Reads and writes the keys of running servers. Live migration shares this with import.

@@ -3,7 +3,13 @@
 use std::{io, path::PathBuf};
 
 use meridian_engine::Overflow;
+use meridian_rt::machine;
 use meridian_storage::ScratchTree;
+
+/// The default memory for the keys of a replay, in bytes.
+pub fn replay_memory_bytes() -> u64 {
+    (1 << 30).min(machine::memory_bytes() / 4)
+}
 
 /// Lets keys take about `memory_bytes`. The tree for the others is created within `folder` once it is needed.
 pub fn overflow_in(folder: PathBuf, memory_bytes: u64) -> Overflow {

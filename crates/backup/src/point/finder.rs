@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use meridian_transfer::replay_memory_bytes;
 use tokio::sync::Mutex;
 
 use super::{
@@ -9,7 +10,6 @@ use super::{
     base::Base,
     catalog::Catalog,
     chain::{Chain, Cut},
-    replay_memory_bytes,
     roster::{Roster, SCAN_SLACK_MS},
     search,
 };

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use meridian_command::{Command, EngineCommand, Protocol, resolve};
 use meridian_engine::{Engine, Overflow};
 use meridian_resp::{Progress, RequestLimits, RequestParser};
-use meridian_rt::{clock::wall_ms, machine};
+use meridian_rt::clock::wall_ms;
 use meridian_topology::{DatabaseId, Slot};
 
 use super::snapshot::{InputFile, VerifiedSnapshot, spool};
-use crate::{BareEngine, TransferError, overflow_in};
+use crate::{BareEngine, TransferError, overflow_in, replay_memory_bytes};
 
 /// The engine's time. As in Redis, no key expires during the replay: a later command may still change or persist it.
 const REPLAY_TIME_MS: u64 = 1;
@@ -22,8 +22,6 @@ const REPLAY_TIME_MS: u64 = 1;
 const RELATIVE_BELOW_MS: u64 = 1_000_000_000_000;
 /// Bytes that are read, or copied out of the engine, at once.
 const CHUNK_BYTES: usize = 1 << 20;
-/// The keys take at most this much memory, or a quarter of the machine's. The others go into the folder for temporary files.
-const MEMORY_BYTES_MAX: u64 = 1 << 30;
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 const ADVICE: &str = "nothing was imported: load the file into a Redis, and import from that server";
 
@@ -144,7 +142,7 @@ pub(super) fn replay(
 ) -> Result<VerifiedSnapshot, TransferError> {
     let mut replay = AofReplay {
         bare: BareEngine { engine: Engine::new(0) },
-        overflow: overflow_in(std::env::temp_dir(), MEMORY_BYTES_MAX.min(machine::memory_bytes() / 4)),
+        overflow: overflow_in(std::env::temp_dir(), replay_memory_bytes()),
         db: 0,
         is_in_transaction: false,
         has_search: false,

@@ -6,8 +6,9 @@
 use futures_util::{StreamExt, stream};
 use meridian_backup::{
     BackupError, ClusterContents, KnownDatabase, PointFinder, PointInTime, RestoreOptions, RestorePoint,
-    StoredBackup, format_time, replay_memory_bytes,
+    StoredBackup, format_time,
 };
+use meridian_transfer::replay_memory_bytes;
 use tokio::sync::RwLock;
 
 use super::{
