@@ -11,7 +11,7 @@ use meridian_proto::{
     consistency::{DigestRequest, DigestResponse, Key, Part, Run, part::Kind},
     convert::{bytes_of_u128, u128_of_bytes},
 };
-use meridian_rt::random;
+use meridian_rt::{Retry, random};
 use meridian_topology::{DatabaseId, NodeId, Slot, SlotRange, all_slots};
 use tonic::{Status, Streaming};
 
@@ -20,6 +20,8 @@ use crate::{Shard, grpc::peers::within, shard::consistency::DatabaseRuns};
 
 /// Timeout between messages of a digest stream. A replica sends a keepalive every second while it computes.
 const DIGEST_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a check waits between two ranges for replicas that compute other digests.
+const BUSY_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// The digests of the replicas of a shard.
 pub(super) struct ReplicaDigests {
@@ -43,7 +45,7 @@ impl Checker {
     ) -> Result<ReplicaDigests, Status> {
         let mut all: Option<ReplicaDigests> = None;
         for slots in shard.check_ranges() {
-            let mut backoff = BUSY_BACKOFF;
+            let mut retry = Retry::within(BUSY_BACKOFF, BUSY_TIMEOUT);
             // Each range would wait for a replica that lags, and none can make up for what it has missed.
             let replicas = all.iter().flat_map(|all| &all.replicas);
             let failed: BTreeSet<NodeId> =
@@ -52,7 +54,7 @@ impl Checker {
                 match self.digests_of(shard, slots, &failed, detail, bytes_per_second).await {
                     // Giving up would waste the earlier ranges.
                     Err(busy) if busy.code() == tonic::Code::ResourceExhausted && all.is_some() => {
-                        tokio::time::sleep(backoff.next_delay()).await;
+                        retry.wait().await.map_err(|_| busy)?;
                     }
                     digests => break digests?,
                 }

@@ -87,6 +87,8 @@ pub(crate) enum DigestError {
     Behind,
     #[error("the replica has restored a snapshot during the check")]
     Restored,
+    #[error("the replica cannot read its keys on disk")]
+    Tree,
     #[error("the replica holds a record that cannot be read back")]
     Unreadable,
 }
@@ -112,9 +114,8 @@ impl PendingDigest {
                 let bytes = match added {
                     Ok(Some(bytes)) => bytes,
                     Ok(None) => break,
-                    Err(CorruptSnapshot::Incomplete | CorruptSnapshot::Unreadable) => {
-                        return Err(DigestError::Restored);
-                    }
+                    Err(CorruptSnapshot::Incomplete) => return Err(DigestError::Restored),
+                    Err(CorruptSnapshot::Unreadable) => return Err(DigestError::Tree),
                     Err(_) => return Err(DigestError::Unreadable),
                 };
                 tokio::time::sleep_until(
