@@ -37,7 +37,7 @@ impl Limit {
         let limits = [
             ("(command-max-work)", Limit::Work),
             ("(command-max-memory)", Limit::Memory),
-            ("(an eighth of maxmemory)", Limit::Opened),
+            ("(an eighth of maxmemory or of the cache)", Limit::Opened),
             ("far beyond 'maxmemory'", if has_quota { Limit::Quota } else { Limit::Memory }),
         ];
         limits.into_iter().find_map(|(words, limit)| text.contains(words).then_some(limit))
@@ -75,7 +75,8 @@ impl Limit {
             }
             Limit::Values => "pass fewer values or a simpler pattern".to_owned(),
             Limit::Opened => {
-                "use fewer or smaller keys at a time, or raise maxmemory, of which it is an eighth".to_owned()
+                "use fewer or smaller keys at a time, or raise maxmemory (without maxdata, the cache)"
+                    .to_owned()
             }
         }
     }

@@ -148,6 +148,8 @@ pub(crate) struct StoreContext {
     pub(crate) full_databases: Vec<u32>,
     /// See [`Builder::limit_opened`](crate::entry::Builder::limit_opened). Every entry sets it, so no snapshot needs it.
     pub(crate) opened_max: Option<usize>,
+    /// See [`Engine::limit_opened_by_reads`](crate::Engine::limit_opened_by_reads). It is local, so apply must not use it.
+    pub(crate) read_opened_max: Option<usize>,
     /// The format of the current entry.
     pub(crate) format: Format,
     /// Whether the current command has changed anything.
@@ -207,15 +209,25 @@ impl StoreContext {
         self.access = Arc::new(access);
     }
 
-    /// The limits of a database's commands.
+    /// The limits of a database's commands in the current entry.
     pub(crate) fn limits(&self, database: Option<&Database>) -> CommandLimits {
+        self.limits_with(database, self.opened_max)
+    }
+
+    /// The limits of a database's reads outside the log.
+    pub(crate) fn read_limits(&self, database: Option<&Database>) -> CommandLimits {
+        self.limits_with(database, self.read_opened_max.or(self.opened_max))
+    }
+
+    #[inline]
+    fn limits_with(&self, database: Option<&Database>, opened_max: Option<usize>) -> CommandLimits {
         let quota = database.and_then(|database| database.settings).map_or(0, |own| own.maxmemory);
         CommandLimits::of(
             &self.settings,
             self.format,
             quota,
             database.map_or(0, |database| database.max_work),
-            CommandLimits::opened_max(&self.settings, self.opened_max),
+            CommandLimits::opened_max(&self.settings, opened_max),
         )
     }
 
@@ -257,6 +269,7 @@ impl Store {
             check: None,
             full: false,
             opened_max: None,
+            read_opened_max: None,
             full_databases: Vec::new(),
             format: Format::FIRST,
             changed: false,

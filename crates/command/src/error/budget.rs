@@ -27,23 +27,24 @@ impl ReplyError {
     /// The stored values that a command opens take more than `limit` bytes, besides the largest.
     pub fn too_much_opened(limit: usize) -> ReplyError {
         ReplyError::from_text(format!(
-            "ERR the command exceeds the limit of {limit} bytes for the values that it opens (an eighth of maxmemory): \
-             name fewer keys at a time"
+            "ERR the command exceeds the limit of {limit} bytes for the values that it opens \
+             (an eighth of maxmemory or of the cache): name fewer keys at a time"
         ))
     }
 
     /// A command would add to a collection that takes more than `limit` bytes.
     pub fn collection_too_large(limit: usize) -> ReplyError {
         ReplyError::from_text(format!(
-            "OOM the key has reached the limit of {limit} bytes for one collection (an eighth of maxmemory): remove \
-             elements, or divide it into several keys"
+            "OOM the key has reached the limit of {limit} bytes for one collection \
+             (an eighth of maxmemory or of the cache): remove elements, or divide it into several keys"
         ))
     }
 
     /// A string or a filter would grow beyond the size that a node can load.
     pub fn value_too_large(limit: usize) -> ReplyError {
         ReplyError::from_text(format!(
-            "OOM the value would exceed the limit of {limit} bytes (an eighth of maxmemory): divide it into several keys"
+            "OOM the value would exceed the limit of {limit} bytes (an eighth of maxmemory or of the cache): divide \
+             it into several keys"
         ))
     }
 

@@ -151,6 +151,7 @@ fn growing_key(command: EngineCommand, args: Args<'_>) -> Option<usize> {
         C::XgroupCreate | C::XgroupCreateconsumer => None,
         // These replace their target, which may be how it shrinks.
         C::Georadius | C::Georadiusbymember => None,
+        C::JsonSet if matches!(args.get(1), Some(b"$" | b".")) => None,
         // So do these, unless the target is a source too.
         _ if spec.name.ends_with("STORE") && is_of_collection => {
             args.iter().skip(1).any(|arg| Some(arg) == args.get(0)).then_some(0)

@@ -77,7 +77,7 @@ impl Engine {
         let shared = &self.store.shared;
         let stored = self.store.databases.get(&database.0);
         let random = Random::new(0);
-        let meter = Meter::new(shared.format, shared.limits(stored).within(Allowance::Quick), None);
+        let meter = Meter::new(shared.format, shared.read_limits(stored).within(Allowance::Quick), None);
         let mut reader =
             Reader::new(database.0, stored, shared, &random, &meter, self.time_ms, now_ms.max(self.time_ms));
         reader.select(call.head.db_index);

@@ -161,7 +161,7 @@ impl Engine {
             return Err(ReadError::Moved);
         }
         let fence = database.map(|database| database.fence).unwrap_or_default();
-        let limits = self.store.shared.limits(database);
+        let limits = self.store.shared.read_limits(database);
         let meter = Meter::new(Format::NEWEST, limits.within(mode.allowance), None);
         let mut reader =
             Reader::new(id, database, &self.store.shared, &random, &meter, entry_ms, now_ms.max(entry_ms));

@@ -7,11 +7,12 @@ use meridian_topology::{DatabaseId, Rows};
 use super::Engine;
 use crate::{
     entry::Entry,
+    indexes::ScanCursor,
     keyspace::{CacheTerms, CacheUse},
     lazy_free::LazyFree,
     local::Local,
     snapshot::Walk,
-    spill::{self, Checkpoint, CheckpointChunk, Commit, Fetch, FetchedRows, Overflow, View},
+    spill::{self, Checkpoint, CheckpointChunk, Commit, Fetch, FetchedRows, Overflow, ReadAhead, View},
 };
 
 impl Engine {
@@ -47,9 +48,9 @@ impl Engine {
         reads.into_iter().map(|(id, count)| (DatabaseId(id), count))
     }
 
-    /// Like [`Builder::limit_opened`](crate::entry::Builder::limit_opened), for the reads until the next entry.
-    pub fn limit_opened(&mut self, bytes: Option<usize>) {
-        self.store.shared.opened_max = bytes;
+    /// Like [`Builder::limit_opened`](crate::entry::Builder::limit_opened), for this replica's reads outside the log.
+    pub fn limit_opened_by_reads(&mut self, bytes: Option<usize>) {
+        self.store.shared.read_opened_max = bytes;
     }
 
     /// Moves the keys into a scratch tree if they exceed the memory that `overflow` allows. Not for a replica.
@@ -92,6 +93,19 @@ impl Engine {
     /// Like [`Engine::plan_fetch`], for the documents of a search.
     pub fn plan_fetch_of_documents(&self, database: DatabaseId, keys: &[&[u8]]) -> Option<Fetch> {
         Fetch::of_keys(&self.store, database, keys)
+    }
+
+    /// Like [`Engine::plan_fetch`], for the next `count` keys of a [scan of documents](crate::DocumentView::scan).
+    pub fn plan_fetch_for_scan(&self, database: DatabaseId, from: ScanCursor, count: usize) -> Option<Fetch> {
+        let keyspace = self.store.databases.get(&database.0)?.keyspace(0)?;
+        let mut ahead = ReadAhead::default();
+        ahead.add_names(Local::of(&self.store), keyspace, from.place(), count);
+        Fetch::ahead(&self.store, ahead)
+    }
+
+    /// Like [`Engine::plan_fetch`], for the [next chunk](Engine::next_slot_chunk) of about `budget` bytes.
+    pub fn plan_fetch_for_slot_copy(&self, database: DatabaseId, budget: usize) -> Option<Fetch> {
+        Fetch::ahead(&self.store, self.store.ahead_of_copy(database.0, budget)?)
     }
 
     /// Like [`Engine::plan_fetch`], for the commands of an entry and the keys that it will reclaim.

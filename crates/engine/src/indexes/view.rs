@@ -11,7 +11,7 @@ use meridian_topology::{DatabaseId, Format, Slot, SlotRange};
 use super::{DocumentPin, IndexedDatabase, Marks, PinKind, PinLost, Projection, Version};
 use crate::{
     budget::{CommandLimits, Meter},
-    keyspace::{Database, Keyspace, Store, StoredKey},
+    keyspace::{Database, KeyLocation, Keyspace, Store, StoredKey},
 };
 
 /// Units of work to look up a key.
@@ -33,6 +33,12 @@ pub enum Fetched {
 pub struct ScanCursor {
     slot: Slot,
     hash: u32,
+}
+
+impl ScanCursor {
+    pub(crate) fn place(self) -> KeyLocation {
+        KeyLocation { slot: self.slot, hash: self.hash }
+    }
 }
 
 /// Numbered database 0 of a database, as the last entry has left it. It includes the keys of hidden slots.

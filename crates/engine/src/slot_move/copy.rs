@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use meridian_command::EngineCommand;
-use meridian_topology::{Feature, SlotRange, have_slot};
+use meridian_topology::{Feature, Slot, SlotRange, have_slot};
 
 use super::{HostingState, items, source::places_from};
 use crate::{
@@ -22,6 +22,7 @@ use crate::{
     rdb::LargeKeyPieces,
     real_time::ShardTime,
     snapshot::put_varint,
+    spill::ReadAhead,
     value::stream::Stream,
 };
 
@@ -506,6 +507,18 @@ impl Store {
         self.with_copy(id, version, |copy, database, shared| {
             copy.chunk(database, shared, now_ms, after, budget)
         })
+    }
+
+    /// See [`crate::Engine::plan_fetch_for_slot_copy`].
+    pub(crate) fn ahead_of_copy(&self, id: u32, budget: usize) -> Option<ReadAhead> {
+        // The pieces of a large key come before the cursor goes on.
+        let copy = self.shared.copies.get(&id).filter(|copy| copy.large.is_empty())?;
+        let database = self.databases.get(&id)?;
+        let mut cursors = copy.cursors.iter();
+        let (keyspace, (slot, hash)) =
+            cursors.find_map(|(db_index, cursor)| Some((database.keyspace(*db_index)?, *cursor)))?;
+        let from = KeyLocation { slot: Slot::new(slot)?, hash };
+        Some(ReadAhead::of_values(Local::of(self), keyspace, &copy.runs, from, budget))
     }
 
     /// See [`crate::Engine::slot_copy_backlog`].

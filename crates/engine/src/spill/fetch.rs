@@ -3,17 +3,15 @@
 use meridian_command::{EngineCommand, wire::Records};
 use meridian_topology::DatabaseId;
 
-use super::{Loan, View, unless_unreadable};
+use super::{Loan, ReadAhead, View, unless_unreadable};
 use crate::{
     family::generic::scan,
-    keyspace::{Database, KeyLocation, Keyspace, Store},
+    keyspace::{Database, KeyLocation, Store},
     local::Local,
 };
 
 /// Fewer rows are not worth a thread.
 const PART_ROWS_MIN: usize = 8;
-/// A fetch reads at most this many rows ahead of a cursor. More would have left the caches when the cursor gets there.
-const ROWS_AHEAD_MAX: usize = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Wanted {
@@ -23,21 +21,12 @@ struct Wanted {
     db_index: u8,
 }
 
-/// The rows of one slot that a cursor is about to pass.
-#[derive(Clone, Copy, Debug)]
-struct Passed {
-    space: u64,
-    from: KeyLocation,
-    count: usize,
-}
-
 /// The locations that are to be read from one view. See [`Engine::plan_fetch`](crate::Engine::plan_fetch).
 #[derive(Debug)]
 pub struct Fetch {
     view: View,
     wanted: Vec<Wanted>,
-    /// A cursor admits no key, so these only enter the caches of the tree and of the system.
-    passed: Vec<Passed>,
+    ahead: ReadAhead,
 }
 
 /// The result of a [`Fetch`], for [`Engine::lend`](crate::Engine::lend).
@@ -46,21 +35,6 @@ pub struct FetchedRows {
     view: View,
     loans: Vec<(Wanted, Loan)>,
     has_skipped: bool,
-}
-
-/// Adds the slots with cold keys among the `count` keys from a location on.
-fn plan_scan(local: Local, keyspace: &Keyspace, from: KeyLocation, count: usize, passed: &mut Vec<Passed>) {
-    let mut left = count.min(ROWS_AHEAD_MAX) + 1;
-    for (space, slot, keys) in keyspace.slots_to_fetch(local, from.slot) {
-        let from = KeyLocation { slot, hash: if slot == from.slot { from.hash } else { 0 } };
-        passed.extend(space.map(|space| Passed { space, from, count: left }));
-        // Hashes are spread evenly.
-        let ahead = (keys as u64 * (u64::from(u32::MAX - from.hash) + 1)) >> u32::BITS;
-        left = left.saturating_sub(ahead as usize);
-        if left == 0 || passed.len() >= ROWS_AHEAD_MAX {
-            break;
-        }
-    }
 }
 
 impl Fetch {
@@ -72,7 +46,7 @@ impl Fetch {
     ) -> Option<Fetch> {
         let view = store.view()?;
         let mut wanted = Vec::new();
-        let mut passed = Vec::new();
+        let mut ahead = ReadAhead::default();
         let mut want = |database: &Database, db_index: u8, place: KeyLocation| {
             let space =
                 database.keyspace(db_index).and_then(|keys| keys.space_to_fetch(Local::of(store), place));
@@ -94,7 +68,7 @@ impl Fetch {
                     && let Some(keyspace) = database.keyspace(call.head.db_index)
                     && let Some((from, count)) = scan::extent(call.args())
                 {
-                    plan_scan(Local::of(store), keyspace, from, count, &mut passed);
+                    ahead.add_names(Local::of(store), keyspace, from, count);
                 }
             }
         }
@@ -109,7 +83,7 @@ impl Fetch {
         }
         wanted.sort_unstable();
         wanted.dedup();
-        (!wanted.is_empty() || !passed.is_empty()).then(|| Fetch { view: view.clone(), wanted, passed })
+        (!wanted.is_empty() || !ahead.is_empty()).then(|| Fetch { view: view.clone(), wanted, ahead })
     }
 
     /// Like [`Fetch::plan`], for keys of the numbered database 0.
@@ -125,7 +99,13 @@ impl Fetch {
             })
         });
         let wanted: Vec<Wanted> = wanted.collect();
-        (!wanted.is_empty()).then(|| Fetch { view: view.clone(), wanted, passed: Vec::new() })
+        (!wanted.is_empty()).then(|| Fetch { view: view.clone(), wanted, ahead: ReadAhead::default() })
+    }
+
+    /// Like [`Fetch::plan`], for the rows ahead of a cursor alone.
+    pub(crate) fn ahead(store: &Store, ahead: ReadAhead) -> Option<Fetch> {
+        let view = store.view().filter(|_| !ahead.is_empty())?;
+        Some(Fetch { view: view.clone(), wanted: Vec::new(), ahead })
     }
 
     /// Divides it into at most `count` parts, which can wait for the disk at the same time.
@@ -134,7 +114,7 @@ impl Fetch {
         let mut parts = Vec::new();
         while self.wanted.len() > size {
             let wanted = self.wanted.split_off(self.wanted.len() - size);
-            parts.push(Fetch { view: self.view.clone(), wanted, passed: Vec::new() });
+            parts.push(Fetch { view: self.view.clone(), wanted, ahead: ReadAhead::default() });
         }
         parts.push(self);
         parts
@@ -143,12 +123,8 @@ impl Fetch {
     /// Reads the rows, and waits for the disk. It skips the values of more than `value_bytes_max`, and ends after `bytes_max` of
     /// keys. After a failed read, the engine answers nothing any more.
     pub fn run(self, value_bytes_max: usize, bytes_max: usize) -> FetchedRows {
-        let Fetch { view, wanted, passed } = self;
-        unless_unreadable(|| {
-            for Passed { space, from, count } in passed {
-                view.rows_from(space, from).take(count).for_each(|row| drop(row.outline()));
-            }
-        });
+        let Fetch { view, wanted, ahead } = self;
+        unless_unreadable(|| ahead.run(&view));
         let mut loans = Vec::new();
         let mut bytes = 0;
         let mut has_skipped = false;

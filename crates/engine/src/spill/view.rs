@@ -58,6 +58,12 @@ impl FoundRow<'_> {
         self.view.decode(&self.key, &self.value)
     }
 
+    /// Reads the pieces of its keys, if it has any, without decoding them. Returns the bytes of the encoded keys.
+    pub(crate) fn read_pieces(&self) -> usize {
+        let row = self.view.must(KeyRow::decode(&self.value));
+        self.view.must(row.records(&self.key, &*self.view.0.rows)).len()
+    }
+
     /// `Some` if it has one key, whose value is in pieces, and whose name is in the first. Reads only that.
     pub(crate) fn outline(&self) -> Option<Outline> {
         let row = self.view.must(KeyRow::decode(&self.value));

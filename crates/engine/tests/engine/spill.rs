@@ -1,13 +1,14 @@
 //! Schedules for a replica that keeps its keys in a tree. Another that never spills gets the same entries, and must agree.
 
 mod limits;
+mod read_ahead;
 mod readings;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -29,11 +30,12 @@ const SEED: u128 = 7;
 const DATABASE: DatabaseId = DatabaseId::DEFAULT;
 const START_MS: u64 = 1_000_000;
 
-/// A view whose rows can be made unreadable.
+/// A view whose rows can be made unreadable. It notes which were read.
 #[derive(Debug)]
 struct Fragile {
     rows: Arc<dyn Rows>,
     is_broken: Arc<AtomicBool>,
+    read: Arc<Mutex<BTreeSet<RowKey>>>,
 }
 
 impl Rows for Fragile {
@@ -41,6 +43,7 @@ impl Rows for Fragile {
         if self.is_broken.load(Ordering::Relaxed) {
             Err(io::ErrorKind::InvalidData.into())
         } else {
+            self.read.lock().unwrap().insert(*key);
             self.rows.get(key)
         }
     }
@@ -49,7 +52,9 @@ impl Rows for Fragile {
         if self.is_broken.load(Ordering::Relaxed) {
             return Box::new(std::iter::once(Err(io::ErrorKind::InvalidData.into())));
         }
-        self.rows.range(first, range)
+        let read = Arc::clone(&self.read);
+        let rows = self.rows.range(first, range);
+        Box::new(rows.inspect(move |row| read.lock().unwrap().extend(row.iter().map(|(key, _)| *key))))
     }
 
     fn report(&self, error: &io::Error) {
@@ -62,6 +67,7 @@ struct Pair {
     plain: Engine,
     tree: MemoryTree,
     is_broken: Arc<AtomicBool>,
+    read: Arc<Mutex<BTreeSet<RowKey>>>,
     now_ms: u64,
     checkpoints: u64,
     /// The file of the checkpoint that began last, and the bytes of the values in the last commit.
@@ -76,6 +82,7 @@ impl Pair {
             plain: Engine::new(SEED),
             tree: MemoryTree::default(),
             is_broken: Arc::default(),
+            read: Arc::default(),
             now_ms: START_MS,
             checkpoints: 0,
             file: Vec::new(),
@@ -98,7 +105,11 @@ impl Pair {
 
     fn commit(&mut self, rows: Vec<RowChange>) -> Arc<dyn Rows> {
         self.committed_bytes = rows.iter().flat_map(|(_, value)| value).map(Vec::len).sum();
-        Arc::new(Fragile { rows: self.tree.commit(rows), is_broken: Arc::clone(&self.is_broken) })
+        Arc::new(Fragile {
+            rows: self.tree.commit(rows),
+            is_broken: Arc::clone(&self.is_broken),
+            read: Arc::clone(&self.read),
+        })
     }
 
     fn apply(&mut self, records: &[Vec<u8>]) -> meridian_engine::Applied {

@@ -118,6 +118,7 @@ pub(crate) async fn pull(member: &Member, request: PullRequest) -> Result<PullRe
         resumed?;
         let mut after = request.received;
         while !response.is_drained && bytes_max > 0 {
+            shard.read_ahead_of_copy(database, CHUNK_BYTES).await;
             let next = shard.with_copies(|engine| engine.next_slot_chunk(copy, after, CHUNK_BYTES))?;
             response.is_drained = next.is_none();
             if let Some((sequence, items)) = next {

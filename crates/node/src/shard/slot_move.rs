@@ -133,6 +133,11 @@ impl Shard {
         act(&mut self.state.engine.write().engine)
     }
 
+    /// Waits for the disk without the engine, so that the next chunk of about `budget` bytes need not.
+    pub(crate) async fn read_ahead_of_copy(&self, database: DatabaseId, budget: usize) {
+        self.state.fetch_for_slot_copy(database, budget).await;
+    }
+
     /// The databases with stray keys, each with the slots that this shard's log and the map both give to other shards.
     pub(crate) fn strays(&self, map: &ClusterMap) -> Vec<(DatabaseId, Vec<SlotRange>)> {
         let is_away = |(id, away): &(DatabaseId, Vec<SlotRange>)| {

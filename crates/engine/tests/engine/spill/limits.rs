@@ -35,6 +35,8 @@ fn without_maxdata_the_limit_comes_from_the_entry_and_ends_with_it() {
     let mut pair = limited();
     pair.set("maxdata", "0");
     let exists = call(&words(&format!("EXISTS {}", keys(100))));
+    // A replica's own limit does not reach the log.
+    pair.spilled.limit_opened_by_reads(Some(1));
     for (limit, wanted) in [(Some(LIMIT), "for the values that it opens"), (None, ":100")] {
         let mut entry = Builder::new(Header { time_ms: START_MS, seed: 1 });
         entry.limit_opened(limit);
@@ -68,6 +70,9 @@ fn no_value_grows_beyond_what_a_node_can_load_and_a_large_one_can_be_replaced() 
         assert!(pair.run(&line).starts_with("-OOM"), "{line:.40}");
     }
     assert_eq!(pair.run("SUNIONSTORE all day"), ":1\r\n");
+    assert_eq!(pair.run(&format!(r#"JSON.SET page $ {{"text":"{element}"}}"#)), "+OK\r\n");
+    assert!(pair.run("JSON.SET page $.more 1").starts_with("-OOM"));
+    assert_eq!(pair.run("JSON.SET page $ {}"), "+OK\r\n");
 }
 
 #[test]

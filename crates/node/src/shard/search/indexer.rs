@@ -278,6 +278,9 @@ async fn serve(state: &Arc<ShardState>, database: DatabaseId) -> Next {
 
 fn turn(state: &ShardState, database: DatabaseId, local: &LocalIndex, definition: &IndexDefinition) -> Next {
     let Some(mut place) = local.built.try_write_for(LOCK_TIMEOUT) else { return Next::Now };
+    if let Some(built) = place.as_ref().filter(|_| !local.state().is_paused) {
+        local.fetch_for_build(built, state);
+    }
     let next = match local.advance(&mut place, definition, state, |_| Some(())) {
         Ok(Some(())) if let Some(mut built) = place.take() => {
             let begun = Instant::now();

@@ -84,6 +84,8 @@ pub(super) struct Built {
     /// The rest of the build, and the number of keys before it.
     scan: Option<ScanCursor>,
     scanned: usize,
+    /// The keys that the last slice of a build or an audit has passed.
+    stride: usize,
     /// It has read all keys once, so a further scan only adds fields.
     has_all_keys: bool,
 }
@@ -101,8 +103,15 @@ impl Built {
             arguments,
             scan: Some(ScanCursor::default()),
             scanned: 0,
+            stride: 0,
             has_all_keys: false,
         }
+    }
+
+    /// How many keys the next slice may pass, judged by the last.
+    fn keys_ahead(&self) -> usize {
+        const KEYS_MIN: usize = 32;
+        self.stride + self.stride / 2 + KEYS_MIN
     }
 
     /// Whether all fields have all documents.
@@ -166,14 +175,16 @@ impl Slice<'_> {
         self.work < SLICE_WORK
     }
 
+    /// Sets `passed` to the number of keys that it has passed.
     fn scan(
         &mut self,
         from: ScanCursor,
         definition: &IndexDefinition,
-        scanned: &mut usize,
+        passed: &mut usize,
     ) -> Option<ScanCursor> {
+        *passed = 0;
         self.view.scan(from, |key| {
-            *scanned += 1;
+            *passed += 1;
             self.work += SCANNED_KEY + definition.prefixes.len() as u64;
             if definition.covers(key) { self.add(key) } else { self.work < SLICE_WORK }
         })
@@ -361,7 +372,7 @@ impl LocalIndex {
             let empty = Built::of(built.index.emptied(), Arc::clone(&built.projection), built.arguments);
             blocking::discard(std::mem::replace(built, empty));
         }
-        let Built { index, projection, scan, scanned, .. } = built;
+        let Built { index, projection, scan, scanned, stride, .. } = built;
         let mut slice = Slice { view, projection, copies: Copies::default(), work: 0 };
         let is_short = std::iter::from_fn(|| self.marks.take()).all(|key| slice.add(&key))
             && index.due(view.time_ms).all(|key| {
@@ -374,8 +385,9 @@ impl LocalIndex {
         slice.work /= 2;
         if index.postponed().next().is_some() {
             _ = index.postponed().take_while(|(_, wanted)| *wanted < room).all(|(key, _)| slice.add(key));
-        } else if room > 0 {
-            *scan = scan.and_then(|from| slice.scan(from, &self.definition, scanned));
+        } else if let Some(from) = scan.filter(|_| room > 0) {
+            *scan = slice.scan(from, &self.definition, stride);
+            *scanned += *stride;
         }
         (slice.copies, is_caught_up)
     }
@@ -437,14 +449,34 @@ impl LocalIndex {
         }
     }
 
+    /// Reads the cold keys of a build's next slice, without the engine's lock. Blocks on the disk.
+    pub(super) fn fetch_for_build(&self, built: &Built, state: &ShardState) {
+        if let Some(from) = built.scan {
+            state.fetch_planned(|engine| engine.plan_fetch_for_scan(self.database, from, built.keys_ahead()));
+        }
+    }
+
+    /// The same for an audit.
+    fn fetch_for_audit(&self, audit: Audit, built: &Built, state: &ShardState) {
+        state.fetch_planned(|engine| match audit {
+            Audit::Keys(from) => engine.plan_fetch_for_scan(self.database, from, built.keys_ahead()),
+            Audit::Documents(first) => {
+                let keys = built.index.keys_from(first).take(built.keys_ahead());
+                engine.plan_fetch_of_documents(self.database, &keys.map(|(_, key)| key).collect::<Vec<_>>())
+            }
+        });
+    }
+
     /// Starts an audit, unless one is running.
     pub(super) fn begin_audit(&self) {
         self.status.lock().audit.get_or_insert(Audit::Keys(ScanCursor::default()));
     }
 
     /// Audits a slice of a built index. Returns whether an audit was running.
-    pub(super) fn audit(&self, Built { index, projection, .. }: &mut Built, state: &ShardState) -> bool {
+    pub(super) fn audit(&self, built: &mut Built, state: &ShardState) -> bool {
         let Some(audit) = self.status.lock().audit else { return false };
+        self.fetch_for_audit(audit, built, state);
+        let Built { index, projection, stride, .. } = built;
         let (next, copies) = state.with_engine(|engine| {
             let Some(view) = &self.view(engine) else { return (None, Copies::default()) };
             if index.due(view.time_ms).next().is_some() {
@@ -453,12 +485,13 @@ impl LocalIndex {
             let mut slice = Slice { view, projection, copies: Copies::default(), work: 0 };
             let next = match audit {
                 Audit::Keys(from) => {
-                    Some(slice.scan(from, &self.definition, &mut 0).map_or(Audit::Documents(0), Audit::Keys))
+                    Some(slice.scan(from, &self.definition, stride).map_or(Audit::Documents(0), Audit::Keys))
                 }
-                Audit::Documents(first) => index
-                    .keys_from(first)
-                    .find(|(_, key)| !slice.add(key))
-                    .map(|(id, _)| Audit::Documents(id + 1)),
+                Audit::Documents(first) => {
+                    let last = index.keys_from(first).find(|(_, key)| !slice.add(key));
+                    *stride = slice.copies.quick.len() + slice.copies.slow.len();
+                    last.map(|(id, _)| Audit::Documents(id + 1))
+                }
             };
             slice.copies.quick.retain(|copy| !self.marks.has(&copy.key));
             slice.copies.slow.retain(|(key, ..)| !self.marks.has(key));

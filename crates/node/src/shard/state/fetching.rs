@@ -95,6 +95,14 @@ impl ShardState {
         }
     }
 
+    /// Reads the rows of the next chunk of a slot copy into the caches.
+    pub(in crate::shard) async fn fetch_for_slot_copy(&self, database: DatabaseId, budget: usize) {
+        if let Some(spill) = self.spilled() {
+            let plan = |engine: &Engine| engine.plan_fetch_for_slot_copy(database, budget);
+            self.fetch(spill, DiskUser::Reads(database), plan, usize::MAX).await;
+        }
+    }
+
     /// Reads the rows that `plan` names, and lends them. Returns whether it has skipped a value of more than `value_bytes_max`.
     async fn fetch(
         &self,
@@ -110,6 +118,13 @@ impl ShardState {
     /// Reads the rows of a fetch on this thread, and lends them.
     pub(in crate::shard) fn fetch_blocking(&self, fetch: Fetch) {
         self.lend(vec![fetch.run(SHARED_VALUE_BYTES_MAX, FETCHED_BYTES_MAX)]);
+    }
+
+    /// The same for the rows that `plan` names, if the replica has a tree.
+    pub(in crate::shard) fn fetch_planned(&self, plan: impl FnOnce(&Engine) -> Option<Fetch>) {
+        if let Some(fetch) = self.spilled().and_then(|_| self.with_engine(plan)) {
+            self.fetch_blocking(fetch);
+        }
     }
 
     fn lend(&self, parts: Vec<FetchedRows>) -> bool {

@@ -208,7 +208,7 @@ impl ShardState {
     pub(super) fn trim(&self, spill: &ReplicaSpill, engine: &mut Engine) -> LazyFree {
         let Advice { bytes_max, terms, .. } = self.advice(spill, engine);
         engine.set_cache_terms(terms);
-        engine.limit_opened(self.opened_max());
+        engine.limit_opened_by_reads(self.opened_max());
         engine.trim_cache(bytes_max, LOOKS_MAX, self.now_ms())
     }
 
