@@ -26,7 +26,6 @@ use crate::{
 const UPSTASH: Program =
     Program { interpreter: "node", file: "upstash.cjs", probe: ["-e", "require('@upstash/redis')"] };
 /// BullMQ's kept jobs. There are a fifth as many sessions, a fiftieth as many chats, and a hundredth as many idle databases.
-/// A million need a release build: the test build backs them up too slowly beside other tests.
 const SIZE: usize = 100_000;
 /// The cache, in bytes for each job.
 const CACHE_PER_JOB: usize = 48;
